@@ -8,15 +8,19 @@ from typing import Any
 
 import click
 import httpx2
+from click.core import ParameterSource
 
-from cli.output import CommandError
-from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
+from cli import contexts
+from cli.lazy_group import remember_option
+from cli.output import CommandError, collapse_whitespace, error_console
+from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, trust_ca
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import InvalidProxy, select_proxy
 from common.tokens import InvalidToken, read_token
 
 TIMEOUT_S = 60.0
+DEFAULT_URL = "http://127.0.0.1:8400"
 
 
 ReasonOption = click.option(
@@ -35,16 +39,18 @@ class Client:
 
     Attributes:
         timeout_s: The timeout of each request, in seconds.
+        announcement: The words with which `announce` introduces the token's owner, or None.
     """
 
-    def __init__(self, url: str, token: str) -> None:
+    def __init__(self, url: str, token: str, *, announcement: str | None = None) -> None:
         """Create a client. The token must be printable ASCII.
 
         Raises:
             CommandError: The URL or the CA bundle is invalid.
         """
         self.timeout_s = TIMEOUT_S
-        self.url = url.rstrip("/").removesuffix("/v1")
+        self.url = contexts.normalize_url(url)
+        self.announcement = announcement
         try:
             self._http = httpx2.Client(
                 base_url=self.url,
@@ -60,6 +66,13 @@ class Client:
             ) from None
         except (InvalidCaBundle, InvalidProxy) as error:
             raise CommandError(str(error), error.remedy) from None
+
+    def announce(self) -> None:
+        """Say once, on standard error, whose token this is. Any request but a GET calls it."""
+        if self.announcement is not None:
+            identity = describe_identity(self.get("/v1/whoami"))
+            error_console.print(f"{self.announcement} {identity} at {self.url}")
+            self.announcement = None
 
     def get(self, path: str, **parameters: Any) -> Any:
         """Send a GET request and return the JSON response."""
@@ -137,6 +150,8 @@ class Client:
                 "Correct the input: strings must be UTF-8, and JSON allows neither NaN nor "
                 "Infinity.",
             ) from None
+        if method != "GET":
+            self.announce()
         try:
             response = self._http.send(request)
         except httpx2.HTTPError as error:
@@ -175,6 +190,11 @@ class Client:
         self._http.close()
 
 
+def describe_identity(identity: dict[str, Any]) -> str:
+    """Format the response of `GET /v1/whoami`, as in "anna (steward) of housing"."""
+    return collapse_whitespace("{name} ({role}) of {department}".format_map(identity))
+
+
 def validate_short_name(text: str) -> str:
     """Return a department's or dataset's short name, raising `CommandError` if it is invalid."""
     if not re.fullmatch(r"[a-z0-9-]+", text):
@@ -200,7 +220,7 @@ def _drop_none(parameters: dict[str, Any]) -> dict[str, Any]:
 
 
 _UNREACHABLE_REMEDY = (
-    "Is the node running? If it listens at another URL, pass --url or set CONCORDAT_URL."
+    "Is the node running? If it listens at another URL, pass --url or log in there."
 )
 _TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry the command."
 
@@ -247,8 +267,9 @@ def _response_error(response: httpx2.Response) -> CommandError:
         return CommandError(f"status {response.status_code} from {response.url}", "Is this a node?")
 
 
-def _set_ca_file(_context: click.Context, _option: click.Parameter, path: Path | None) -> None:
+def _set_ca_file(ctx: click.Context, option: click.Parameter, path: Path | None) -> None:
     """Export the CA file as SSL_CERT_FILE, which every connection to a node honours."""
+    remember_option(ctx, option, path)
     if path is not None:
         os.environ["SSL_CERT_FILE"] = str(path)
 
@@ -262,6 +283,52 @@ CaOption = click.option(
 )
 
 
+def prefer_context(ctx: click.Context, option: click.Parameter, value: Any) -> Any:
+    """Drop the value of an environment variable if the command has --context: options win."""
+    is_variable = ctx.get_parameter_source(option.name) is ParameterSource.ENVIRONMENT
+    if is_variable and contexts.get_requested_name() is not None:
+        return () if option.multiple else None
+    return value
+
+
+def _resolve_url(ctx: click.Context, option: click.Parameter, url: str | None) -> str | None:
+    remember_option(ctx, option, prefer_context(ctx, option, url))
+    return resolve_target(default=DEFAULT_URL) if option.expose_value else None
+
+
+def resolve_target(target: str | None = None, *, default: str | None = None) -> str:
+    """Return `target`, or else the URL in --url, the environment or the selected context."""
+    if target is None:
+        target = click.get_current_context().meta.get("url")
+    if target is None:
+        context = contexts.load_selected()
+        target = default if context is None else context.url
+    if target is None:
+        raise click.UsageError("name a node's URL or a directory, or run `concordat login URL`")
+    return target
+
+
+def find_ca(url: str) -> str | None:
+    """Return the certificates in --ca, or else those that were saved for this URL."""
+    if (path := click.get_current_context().meta.get("ca")) is not None:
+        return Path(path).read_text(encoding="ascii", errors="ignore")
+    context = contexts.find_for_url(url)
+    return None if context is None else context.ca
+
+
+def load_credentials(target: str, token: str | None) -> str | None:
+    """Trust the CA that was saved for a URL, and return `token` or else the one saved for it.
+
+    Only this function hands out saved tokens, so none can reach another URL.
+    """
+    if target.startswith("https://"):
+        trust_ca(target, find_ca(target))
+    if token is not None or not target.startswith(("http://", "https://")):
+        return token
+    context = contexts.find_for_url(target)
+    return None if context is None else context.token
+
+
 def node_options(command: Any, *, takes_url: bool = True) -> Any:
     """Add --url, --token and --ca to a command. Each has an environment variable too.
 
@@ -273,20 +340,19 @@ def node_options(command: Any, *, takes_url: bool = True) -> Any:
         "--url",
         expose_value=takes_url,
         envvar="CONCORDAT_URL",
-        default="http://127.0.0.1:8400",
-        show_default=True,
-        help="The node's URL. [env: CONCORDAT_URL]",
+        callback=_resolve_url,
+        help="The node's URL. Default: the context's. [env: CONCORDAT_URL]",
     )(command)
     return click.option(
         "--token",
         envvar="CONCORDAT_TOKEN",
-        default=None,
+        callback=prefer_context,
         help="Bearer token, or @FILE to read it from a file. [env: CONCORDAT_TOKEN]",
     )(command)
 
 
 def target_options(command: Any) -> Any:
-    """Add the connection options to a command that takes URLs as arguments and ignores --url."""
+    """Add the connection options to a command that takes URLs as arguments."""
     return node_options(command, takes_url=False)
 
 
@@ -297,8 +363,8 @@ def connect(url: str, token: str | None) -> Client:
         CommandError: The token, the URL or the CA bundle is invalid.
     """
     try:
-        client = Client(url, read_token(token))
+        client = Client(url, read_token(load_credentials(url, token)), announcement="acting as")
     except InvalidToken as error:
-        raise CommandError(str(error), error.remedy) from None
+        raise CommandError(f"{url}: {error}", error.remedy) from None
     click.get_current_context().call_on_close(client.close)
     return client

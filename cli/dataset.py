@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from cli.client import Client, connect, node_options, parse_dataset_name
+from cli.client import Client, connect, load_credentials, node_options, parse_dataset_name
 from cli.dataset_add import OFFER_TERMS, dataset_add, print_offer
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
@@ -169,9 +169,12 @@ def _operation_row(operation: dict[str, Any]) -> tuple[str, ...]:
 @node_options
 @click.argument("name")
 @click.option(
-    "-o", "--output", "file", type=click.File("wb", atomic=True), default="-", help="File to write."
+    "-o", "--output", "path", type=click.Path(dir_okay=False), default="-", help="File to write."
 )
-def dataset_download_description(url: str, token: str | None, name: str, file: Any) -> None:
+@format_option
+def dataset_download_description(
+    url: str, token: str | None, name: str, path: str, output: Output
+) -> None:
     """Download a service's OpenAPI or WSDL file.
 
     NAME is publisher/name. The node fetches the file from the provider, and verifies it against the
@@ -182,7 +185,10 @@ def dataset_download_description(url: str, token: str | None, name: str, file: A
     """
     parse_dataset_name(name)
     response = connect(url, token).request("GET", f"/v1/datasets/{name}/description/file")
-    file.write(response.content)
+    if output.is_table or path != "-":
+        with click.open_file(path, "wb", atomic=True) as file:
+            file.write(response.content)
+    output.result({"dataset": name, "content": response.text}, lambda: None)
 
 
 dataset.add_command(dataset_add)
@@ -225,6 +231,7 @@ def dataset_propose(
     if offer_path is not None and offer_path.exists():
         raise CommandError(f"{offer_path}: File exists", "Choose another name.")
     if Path(source).is_file():
+        token = load_credentials(url, token)
         client = None if token is None or options["dry_run"] else connect(url, token)
         draft = _propose_file(Path(source), client, offer_path, output=output, **options)
     elif "." in source or "/" in source or options["settings"]:

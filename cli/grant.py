@@ -541,6 +541,7 @@ def _confirm_version(
             f"version {version} of grant {details['grant_id']}",
             summarize_version(details, restrictions),
         )
+        writer.client.announce()
         click.confirm(f"{action.capitalize()} version {version}?", abort=True)
     return f"/v1/grants/{grant_id}/{action}?version={version}"
 

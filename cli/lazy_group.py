@@ -1,6 +1,7 @@
-"""Click group helpers for lazy command loading and error handling."""
+"""Click group helpers for lazy command loading, global options and error handling."""
 
 import io
+import re
 import signal
 import sys
 from collections import UserDict
@@ -13,6 +14,27 @@ from typing import Any
 import click
 
 from common.click_help import SectionedGroup
+from common.click_options import asks_for_json
+
+_FORMAT_AS_OUTPUT = re.compile(
+    r"(?:-o=?|--output=)(table|json|csv|yaml|wide|text|parquet|xlsx|html)", re.IGNORECASE
+)
+
+
+def remember_option(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+    """Keep an option's value in `ctx.meta`, for code that all commands share."""
+    if value is not None:
+        ctx.meta[option.name] = value
+
+
+ContextOption = click.option(
+    "--context",
+    metavar="NAME",
+    is_eager=True,
+    expose_value=False,
+    callback=remember_option,
+    help="Use this context, saved by `concordat login`.",
+)
 
 
 class LazyCommands(UserDict[str, Any]):
@@ -27,20 +49,28 @@ class ErrorHandlingGroup(SectionedGroup):
     """A group that reports errors with a remedy and an exit code, as JSON if that was asked for."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Detect the format before parsing, because a usage error can come before --format."""
+        """Check the output options of the whole command line, and parse the group's own."""
         if isinstance(sys.stdout, io.TextIOWrapper):  # the locale's encoding may lack a character
             sys.stdout.reconfigure(errors="backslashreplace")
-        options = [option.lower() for option in takewhile("--".__ne__, args)]
-        ctx.meta["is_json"] = "--format=json" in options or ("--format", "json") in pairwise(
-            options
-        )
+        ctx.meta["is_json"] = asks_for_json(args)
         with _reporting_errors(ctx):
+            _check_output_file(args)
             return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the selected subcommand."""
         with _reporting_errors(ctx):
             return super().invoke(ctx)
+
+
+def _check_output_file(arguments: list[str]) -> None:
+    """Refuse `-o json`, which selects the format in other tools."""
+    for previous, word in pairwise(takewhile("--".__ne__, arguments)):
+        option = f"{previous}={word}" if previous in ("-o", "--output") else word
+        if match := _FORMAT_AS_OUTPUT.fullmatch(option):
+            raise click.UsageError(
+                f"-o names a file. Choose a format with --json or --format, or write ./{match[1]}"
+            )
 
 
 @contextmanager

@@ -6,8 +6,9 @@ from types import FrameType
 
 import click
 
-from cli.lazy_group import ErrorHandlingGroup, LazyCommands
+from cli.lazy_group import ContextOption, ErrorHandlingGroup, LazyCommands
 from common.click_help import SectionedGroup
+from common.click_options import CONTEXT_SETTINGS
 
 EXIT_CODES = {
     "0": "valid: the command succeeded and found nothing wrong",
@@ -38,7 +39,7 @@ AUDIT_SUMMARIES = {
 @click.group(
     cls=ErrorHandlingGroup,
     sections={
-        "For all staff": ("ledger",),
+        "For all staff": ("login", "logout", "context", "ledger"),
         "For stewards": ("dataset", "grant", "policy", "emergency"),
         "For application developers": ("exchange", "write"),
         "For auditors": ("audit",),
@@ -46,20 +47,24 @@ AUDIT_SUMMARIES = {
         "For operators (see also concordat-node)": ("node",),
     },
     lists={"Exit codes": EXIT_CODES},
-    context_settings={"help_option_names": ["-h", "--help"]},
+    context_settings=CONTEXT_SETTINGS,
     commands=LazyCommands(
         {
+            "context": "cli.login:context",
             "dataset": "cli.dataset:dataset",
             "emergency": "cli.grant:emergency",
             "exchange": "cli.exchange:exchange",
             "grant": "cli.grant:grant",
             "ledger": "cli.ledger:ledger",
+            "login": "cli.login:login",
+            "logout": "cli.login:logout",
             "node": "cli.node:node",
             "policy": "cli.policy:policy",
             "write": "cli.write:write",
         }
     ),
 )
+@ContextOption
 @click.version_option(package_name="concordat-ledger")
 def main() -> None:
     """Share data between departments, with a ledger that anyone can verify.

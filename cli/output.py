@@ -22,7 +22,9 @@ from rich.text import Text
 
 from cli.cells import flatten, format_times, is_timestamp, to_csv, to_json
 from cli.files import open_output_file
+from cli.lazy_group import ContextOption
 from common import terminal
+from common.click_options import JsonOption
 from common.csv_text import format_csv_row
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
@@ -245,7 +247,8 @@ def format_option(command: Callable[..., Any]) -> Callable[..., Any]:
         verdict: SystemExit | None = None
         # Opened first, so that an unwritable path stops the command before it changes anything.
         with nullcontext() if path is None else open_output_file(path) as file:
-            output = click.get_current_context().meta["output"] = Output(output_format, file)
+            meta = click.get_current_context().meta
+            output = meta["output"] = Output("json" if meta.get("is_json") else output_format, file)
             try:
                 command(*arguments, output=output, **options)
             except SystemExit as error:
@@ -263,11 +266,11 @@ def format_option(command: Callable[..., Any]) -> Callable[..., Any]:
         default="table",
         show_default=True,
         help="Format of the result. With json, errors are JSON too.",
-    )(run)
+    )(JsonOption(ContextOption(run)))
 
 
 def output_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --format and --output to a command, and pass it `output`, an `Output`.
+    """Add --format, --json, --output and --context to a command, and pass it an `Output`.
 
     The file is replaced when the command returns, or when it has printed a result and raises
     `SystemExit` with a verdict. An error leaves the file as it was.

@@ -4,17 +4,18 @@ from pathlib import Path
 
 import click
 
+from cli import contexts
 from cli.output import CommandError, Output, console
 from common.click_types import ExistingFile
+from common.text_files import read_text_file
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
 
 GenesisOption = click.option(
     "--genesis",
     "genesis_path",
-    required=True,
     type=ExistingFile,
-    help="The genesis file, from which all trust derives.",
+    help="The genesis file, from which all trust derives. Default: the context's.",
 )
 
 VotersOption = click.option(
@@ -56,6 +57,31 @@ def check_path_is_free(path: Path) -> None:
     """Raise `CommandError` if an output path already exists."""
     if path.exists():
         raise CommandError(f"{path} already exists", "Choose another name; nothing is overwritten.")
+
+
+def find_genesis(path: Path | None) -> GenesisFile | None:
+    """Return the genesis in `path`, or else the selected context's, if it has one."""
+    if path is not None:
+        return read_genesis(path)
+    context = contexts.load_selected()
+    if context is None or context.genesis is None:
+        return None
+    return parse_genesis_file(context.genesis.encode())
+
+
+def require_genesis(path: Path | None) -> GenesisFile:
+    """Like `find_genesis`, but raise `click.UsageError` if there is none."""
+    if (genesis := find_genesis(path)) is None:
+        raise click.UsageError("--genesis is required: pass it here, or once to `concordat login`")
+    return genesis
+
+
+def find_voters(path: Path | None, *, genesis_path: Path | None) -> bytes | None:
+    """Return the voter chain in `path`, or else the context's if the genesis is the context's."""
+    if path is not None:
+        return read_text_file(path)
+    context = contexts.load_selected() if genesis_path is None else None
+    return None if context is None or context.voters is None else context.voters.encode()
 
 
 def read_genesis(path: Path) -> GenesisFile:

@@ -1,13 +1,14 @@
 """Connects the commands that stream or verify responses through the Python client."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 import httpx2
 
-from cli.client import TIMEOUT_S
+from cli import contexts
+from cli.client import TIMEOUT_S, connect, load_credentials
 from cli.output import CommandError, ExitCode
 from common.ca_bundle import load_ca_bundle
 from common.client import concordat_client
@@ -23,9 +24,14 @@ def connect_python_client(
     url: str, token: str | None, genesis: Path | None = None
 ) -> Iterator[concordat_client.Client]:
     """Yield a Python client, and convert its errors to `CommandError`."""
+    with suppress(CommandError):  # the Python client retries, and reports what still fails
+        connect(url, token).announce()
+    context = contexts.find_for_url(url) if token is None else None
     try:
         # Given as bytes, the genesis makes the client store no checkpoint file beside it.
         trust = None if genesis is None else genesis.read_bytes()
+        if trust is None and context is not None and context.genesis is not None:
+            trust = context.genesis.encode()
         http_factory = partial(
             httpx2.Client,
             timeout=TIMEOUT_S,
@@ -33,7 +39,7 @@ def connect_python_client(
             proxy=select_proxy(url),
             verify=load_ca_bundle(url),
         )
-        secret = read_token(token)
+        secret = read_token(load_credentials(url, token))
         with concordat_client.Client(
             url, secret, genesis=trust, http_factory=http_factory, retry_period_s=RETRY_PERIOD_S
         ) as client:

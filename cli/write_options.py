@@ -137,6 +137,8 @@ def write_command(command: Callable[..., Any]) -> Callable[..., Any]:
         **arguments: Any,
     ) -> Any:
         writer = Writer(connect(url, token), idempotency_key, dry_run, output, keys)
+        if keys is not None:
+            writer.client.announcement = f"signing with the key in {keys}, and submitting as"
         return command(writer, **arguments)
 
     options: Callable[..., Any] = output_options(

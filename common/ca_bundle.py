@@ -29,10 +29,19 @@ class InvalidCaBundle(ValueError):
     remedy = UNTRUSTED_REMEDY
 
 
+_certificates_by_url: dict[str, str | None] = {}
+
+
+def trust_ca(url: str, certificates: str | None) -> None:
+    """Set the CA certificates, in PEM format, that this process trusts for one URL only."""
+    _certificates_by_url[url] = certificates
+
+
 def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
     """Return the value of httpx2's `verify` argument for a node's URL.
 
-    The trusted CAs are those in SSL_CERT_FILE or SSL_CERT_DIR, or else the system's.
+    The trusted CAs are those in SSL_CERT_FILE or SSL_CERT_DIR, or else the system's. Those of
+    `trust_ca` replace all but SSL_CERT_FILE, which many machines set for every program.
 
     Raises:
         InvalidCaBundle: The certificates cannot be loaded.
@@ -40,6 +49,9 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
     if url.startswith("http:"):
         return False  # plain HTTP needs no CAs, and loading them takes longer than a request
     try:
+        if certificates := _certificates_by_url.get(url):
+            ca_file = os.environ.get("SSL_CERT_FILE") or None
+            return ssl.create_default_context(cafile=ca_file, cadata=certificates)
         return httpx2.create_ssl_context()
     except OSError as error:
         bundle_path = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")

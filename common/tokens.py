@@ -28,7 +28,8 @@ def read_token(argument: str | None) -> str:
     if not argument:
         raise InvalidToken(
             "no token was given",
-            "Pass --token or set CONCORDAT_TOKEN. `concordat-node token add` creates a token.",
+            "Pass --token or set CONCORDAT_TOKEN, or save a token with `concordat login URL`. "
+            "`concordat-node token add` creates a token.",
         )
     token, origin = argument, "the value"
     if argument.startswith("@"):

@@ -7,6 +7,7 @@ import threading
 import uuid
 from collections.abc import Generator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import structlog
@@ -22,6 +23,10 @@ pytest_plugins = ["support.midnight"]
 # Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
 os.environ.pop("COLUMNS", None)
 os.unsetenv("COLUMNS")
+
+# Fixtures that outlive a test must not use the developer's contexts either.
+_CONFIG_DIRECTORY = TemporaryDirectory(prefix="concordat-config-")
+os.environ["CONCORDAT_CONFIG_DIR"] = _CONFIG_DIRECTORY.name
 
 # With the default threshold, collecting garbage dominates test collection and AST-based checks.
 gc.set_threshold(50_000, 20, 20)
@@ -75,8 +80,9 @@ def _freeze_survivors() -> None:
 
 
 def pytest_unconfigure() -> None:
-    """Undo `gc.freeze`, for libraries that report leaks at exit."""
+    """Undo `gc.freeze`, for libraries that report leaks at exit, and delete the contexts."""
     gc.unfreeze()
+    _CONFIG_DIRECTORY.cleanup()
 
 
 def pytest_runtest_setup() -> None:
@@ -144,3 +150,9 @@ def _isolate_audit_state(
     """Keep trusted checkpoints apart: many tests build different ledgers from one genesis."""
     directory = tmp_path_factory.getbasetemp() / "audit-state" / uuid.uuid4().hex
     monkeypatch.setenv("XDG_STATE_HOME", str(directory))
+
+
+@pytest.fixture(autouse=True)
+def _isolate_contexts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start each test logged out."""
+    monkeypatch.setenv("CONCORDAT_CONFIG_DIR", f"{_CONFIG_DIRECTORY.name}/{uuid.uuid4().hex}")

@@ -22,7 +22,7 @@ from audit.verify.trusted_checkpoint import (
     default_directory,
 )
 from cli.audit.bundle_content import extract_content, read_content, verify_body
-from cli.client import target_options
+from cli.client import load_credentials, target_options
 from cli.output import (
     ROUNDING_NOTE,
     CommandError,
@@ -32,7 +32,13 @@ from cli.output import (
     output_options,
     print_labelled,
 )
-from cli.proof_files import GenesisOption, VotersOption, read_genesis, write_new_file
+from cli.proof_files import (
+    GenesisOption,
+    VotersOption,
+    find_voters,
+    require_genesis,
+    write_new_file,
+)
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
@@ -81,7 +87,7 @@ from ledger.tlog_proofs import FIRST_LINE
 @output_options
 def check(
     file: Path,
-    genesis_path: Path,
+    genesis_path: Path | None,
     voters_path: Path | None,
     target: str | None,
     content_path: Path | None,
@@ -107,15 +113,17 @@ def check(
     if content_path and extract_path:
         raise click.UsageError("pass either --content or --extract")
     self_test()
-    genesis = read_genesis(genesis_path)
+    genesis = require_genesis(genesis_path)
     data = read_text_file(file, bytes_max=PROOF_BYTES_MAX)
-    voters = None if voters_path is None else read_text_file(voters_path)
+    voters = find_voters(voters_path, genesis_path=genesis_path)
+    if target is not None:
+        token = load_credentials(target, token)
     trusted = load_saved_anchors(genesis.ledger_id)
     content = None if content_path is None else partial(read_content, content_path)
     source = nullcontext() if target is None else open_ledger(target, token, genesis=genesis)
     try:
         with source as ledger:
-            if ledger is not None and voters is None and not _is_about_predecessor(data, genesis):
+            if ledger is not None and not voters_path and not _is_about_predecessor(data, genesis):
                 voters = Prover(genesis, with_derived_keys(genesis, ledger)).voters()
             verified = check_file(
                 data, genesis, voters, trusted=trusted, ledger=ledger, content=content

@@ -19,10 +19,16 @@ from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.verify.verifier import SourceUnreadable
 from cli.audit.check import evidence_as_json, load_saved_anchors, print_evidence
-from cli.client import CaOption
+from cli.client import CaOption, load_credentials, prefer_context
 from cli.output import CommandError, ExitCode, Output, console, output_options, print_labelled
-from cli.proof_files import VotersOption, check_path_is_free, read_genesis, write_new_file
-from common.text_files import read_text_file
+from cli.proof_files import (
+    GenesisOption,
+    VotersOption,
+    check_path_is_free,
+    find_genesis,
+    find_voters,
+    write_new_file,
+)
 from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
@@ -37,6 +43,7 @@ TokensOption = click.option(
     multiple=True,
     envvar="CONCORDAT_TOKEN",
     show_envvar=True,
+    callback=prefer_context,
     help="An auditor token, or @FILE. Repeat it for each URL, in the same order.",
 )
 
@@ -53,12 +60,7 @@ _VERDICTS: dict[Relation, str] = {
 @click.argument("targets", metavar="ONE OTHER...", nargs=-1, required=True)
 @TokensOption
 @CaOption
-@click.option(
-    "--genesis",
-    "genesis_path",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="The consortium's genesis file. With it, signatures are searched for conflicts.",
-)
+@GenesisOption
 @VotersOption
 @click.option(
     "--evidence",
@@ -93,15 +95,16 @@ def compare_command(
         --token @a.token --token @b.token --genesis genesis.json \\
         --evidence fork.json
     """
-    if genesis_path is None and (len(targets) < 2 or voters_path or evidence_path):
+    genesis = find_genesis(genesis_path)
+    if genesis is None and (len(targets) < 2 or voters_path or evidence_path):
         raise click.UsageError("a single target, --voters and --evidence need --genesis")
-    genesis = None if genesis_path is None else read_genesis(genesis_path)
+    voters = find_voters(voters_path, genesis_path=genesis_path)
     if evidence_path is not None:
         check_path_is_free(evidence_path)
     with ExitStack() as stack:
         ledgers = _open_targets(targets, tokens, stack, genesis)
         pairs = _compare_all(targets, ledgers)
-        evidence = [] if genesis is None else _blame(ledgers, genesis, voters_path, evidence_path)
+        evidence = [] if genesis is None else _blame(ledgers, genesis, voters, evidence_path)
     relations = {pair["relation"] for pair in pairs}
     relation: Relation = next((each for each in _VERDICTS if each in relations), "same")
     result: dict[str, Any] = {"relation": relation, "pairs": pairs, "evidence": None}
@@ -135,11 +138,15 @@ def compare_command(
 
 def assign_tokens(targets: Sequence[str], tokens: Sequence[str]) -> list[str | None]:
     """Return each target's token. None is reused, because a node could replay it at its issuer."""
-    count = sum(map(is_live, targets))
-    if count and len(tokens) != count:
-        raise click.UsageError(f"pass one --token for each URL: {count}, not {len(tokens)}")
+    urls = list(filter(is_live, targets))
+    if not tokens:
+        tokens = [token for url in urls if (token := load_credentials(url, None))]
+    if urls and len(tokens) != len(urls):
+        raise click.UsageError(
+            f"log in to each node, or pass one --token for each URL: {len(urls)}, not {len(tokens)}"
+        )
     remaining = iter(tokens)
-    return [next(remaining) if is_live(target) else None for target in targets]
+    return [load_credentials(each, next(remaining)) if is_live(each) else None for each in targets]
 
 
 def _open_targets(
@@ -222,11 +229,10 @@ def _compare(one: Target, other: Target) -> dict[str, Any]:
 
 
 def _blame(
-    ledgers: Sequence[Target], genesis: GenesisFile, voters_path: Path | None, path: Path | None
+    ledgers: Sequence[Target], genesis: GenesisFile, voters: bytes | None, path: Path | None
 ) -> list[VerifiedEvidence]:
     """Find equivocations, write their evidence to `path`, and confirm it against every anchor."""
     self_test()
-    voters = None if voters_path is None else read_text_file(voters_path)
     anchors = [TrustRoot(genesis, voters).anchor, *load_saved_anchors(genesis.ledger_id)]
     checkpoints, proposals = [], []
     for ledger in ledgers:

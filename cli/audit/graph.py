@@ -17,7 +17,7 @@ from audit.sql.database import QueryResult
 from audit.sql.tables import Tables
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import print_result
-from cli.output import CommandError, Output, console, output_options
+from cli.output import CommandError, Output, console, format_option, output_options
 from cli.proof_files import write_new_file
 from common.click_help import SectionedGroup
 from contracts.vocabularies import term_title
@@ -46,12 +46,14 @@ def graph() -> None:
 @click.option(
     "-o",
     "--output",
+    "path",
     required=True,
     type=click.Path(path_type=Path, dir_okay=False),
     help="File to create (.svg, .graphml or .json); it must not exist.",
 )
 @mirror_option
-def draw(output: Path, mirror_path: Path) -> None:
+@format_option
+def draw(path: Path, mirror_path: Path, output: Output) -> None:
     """Draw the sharing graph, or export it for other tools.
 
     \b
@@ -60,7 +62,7 @@ def draw(output: Path, mirror_path: Path) -> None:
     """
     mirror, lineage = _load(mirror_path)
     note = describe_status(mirror.status)
-    match output.suffix:
+    match path.suffix:
         case ".svg":
             data = render_sharing_graph(
                 lineage, title="Data sharing between departments", note=note
@@ -73,9 +75,10 @@ def draw(output: Path, mirror_path: Path) -> None:
                 {"verified": status_json(mirror.status)} | node_link, ensure_ascii=False, indent=1
             ).encode()
         case _:
-            raise click.UsageError(f"{output}: write .svg, .graphml or .json")
-    write_new_file(output, data)
-    console.print(f"{output}: {note}", markup=False)
+            raise click.UsageError(f"{path}: write .svg, .graphml or .json")
+    write_new_file(path, data)
+    result = {"file": path, "verified": status_json(mirror.status)}
+    output.result(result, lambda: console.print(f"{path}: {note}"))
 
 
 @graph.command()

@@ -8,10 +8,11 @@ from typing import Any, NoReturn
 
 import click
 
+from audit.leaves import read_ledger_id
 from audit.mirror.reader import read_mirror_genesis
 from audit.proofs.build import Prover
 from audit.proofs.format import BundleOpenings, BundleStatement, parse_proof
-from audit.sources.loader import is_live
+from audit.sources.loader import check_ledger, is_live
 from audit.sources.mirror_source import MirrorSource, read_status
 from audit.sources.replayed_source import with_derived_keys
 from cli.audit.target import open_target
@@ -19,12 +20,18 @@ from cli.client import (
     Client,
     ReasonOption,
     connect,
+    resolve_target,
     target_options,
 )
 from cli.output import CommandError, ExitCode, Output, console, format_option
-from cli.proof_files import check_path_is_free, read_genesis, write_new_file
+from cli.proof_files import (
+    GenesisOption,
+    check_path_is_free,
+    read_genesis,
+    require_genesis,
+    write_new_file,
+)
 from common.click_help import CommandWithLists
-from common.click_types import ExistingFile
 from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from ledger.records import parse_leaf
 from ledger.signatures import self_test
@@ -56,14 +63,8 @@ ACKNOWLEDGEMENT_WAIT_S = 3.0
     },
 )
 @click.argument("kind", type=click.Choice(tuple(KINDS)), metavar="KIND")
-@click.argument("arguments", nargs=-1)
-@click.argument("target")
-@click.option(
-    "--genesis",
-    "genesis_path",
-    type=ExistingFile,
-    help="The genesis file, from which all trust derives. A mirror has its own.",
-)
+@click.argument("arguments", nargs=-1, metavar="[ARGUMENTS]... [TARGET]")
+@GenesisOption
 @click.option(
     "-o",
     "--output",
@@ -84,7 +85,6 @@ ACKNOWLEDGEMENT_WAIT_S = 3.0
 def prove(
     kind: str,
     arguments: tuple[str, ...],
-    target: str,
     genesis_path: Path | None,
     path: Path,
     consumer_url: str | None,
@@ -94,10 +94,10 @@ def prove(
 ) -> None:
     """Write an evidence bundle, or a proof of one statement, about the ledger in TARGET.
 
-    TARGET is a mirror or a stopped node's data directory. It can also be an export or a running
-    node's URL, in which case the ledger is replayed locally first. The proof refers to the newest
-    certificate. `audit check` verifies it, except for `consistency` (RFC 9162 §2.1.4), which is for
-    other transparency-log tools.
+    TARGET is a mirror, which has its own genesis, or a stopped node's data directory. It can also
+    be an export or a node's URL, by default the context's; the ledger is then replayed first. The
+    proof refers to the newest certificate. `audit check` verifies it, except for `consistency`
+    (RFC 9162 §2.1.4), which is for other transparency-log tools.
 
     A bundle discloses no personal data unless you pass --openings-from, with an auditor token of
     that node. The node logs the disclosure on the ledger. For a bundle from a running node, the
@@ -112,8 +112,7 @@ def prove(
         --token @auditor.token --genesis genesis.json -o grant.json
     """
     argument_names, _ = KINDS[kind]
-    if len(arguments) != len(argument_names):
-        raise click.UsageError(f"{kind} takes {' '.join(argument_names) or 'nothing'}, then TARGET")
+    arguments, target = _split_target(kind, arguments)
     if consumer_url and kind != "bundle":
         raise click.UsageError("--openings-from applies only to a bundle")
     if consumer_url and is_live(target) and target.rstrip("/") != consumer_url.rstrip("/"):
@@ -127,7 +126,8 @@ def prove(
         if genesis is None and isinstance(source, MirrorSource):
             genesis = read_mirror_genesis(Path(target), read_status(Path(target)).ledger_id)
         if genesis is None:
-            raise click.UsageError("--genesis is required unless TARGET is a mirror")
+            genesis = require_genesis(None)
+            check_ledger(target, read_ledger_id(source), genesis)
         store = with_derived_keys(genesis, source)
         prover = Prover(genesis, store)
         values = list(_parse_arguments(store, argument_names, arguments))
@@ -149,6 +149,15 @@ def prove(
             f"{path}: {len(data)} bytes, as of height {height}, {format_time(time_ms)}"
         ),
     )
+
+
+def _split_target(kind: str, words: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
+    names, _ = KINDS[kind]
+    if len(words) == len(names) + 1:
+        return words[:-1], words[-1]
+    if len(words) == len(names) and (url := resolve_target(default="")):
+        return words, url
+    raise click.UsageError(f"{kind} takes {' '.join(names) or 'nothing'}, then TARGET")
 
 
 def _prove_bundles(

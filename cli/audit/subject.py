@@ -83,7 +83,7 @@ def subject(
         --provider https://health.example=@health.token
     """
     targets = [each.partition("=") for each in dict.fromkeys(providers)]
-    if len(targets) > 1 and not all(own_token for _, _, own_token in targets):
+    if token is not None and len(targets) > 1 and not all(own_token for _, _, own_token in targets):
         # A node could replay a shared token at its issuer.
         raise click.UsageError("pass each provider's own token: --provider URL=@FILE")
     clients = [connect(url, own_token or token) for url, _, own_token in targets]

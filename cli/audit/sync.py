@@ -4,27 +4,26 @@ from dataclasses import asdict
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from audit.mirror import Mirror, MirrorStatus, SyncResult, sync_mirror
 from audit.mirror.sync import SourceUnconfirmed
 from audit.sources.loader import is_live
+from audit.sources.mirror_source import STATUS_FILE
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
+from cli import contexts
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
-from cli.client import target_options
+from cli.client import load_credentials, resolve_target, target_options
 from cli.output import CommandError, ExitCode, Output, console, output_options, progress_bar
-from cli.proof_files import read_genesis
-from common.tokens import InvalidToken, digest_token
+from cli.proof_files import GenesisOption, find_genesis
+from common.tokens import digest_token
+from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
 
 
 @click.command()
 @click.argument("source", required=False)
-@click.option(
-    "--genesis",
-    "genesis_path",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="The ledger's genesis file. Required to create the mirror.",
-)
+@GenesisOption
 @mirror_option
 @target_options
 @output_options
@@ -37,10 +36,10 @@ def sync(
 ) -> None:
     """Create or update a verified local copy of the ledger, on which queries run offline.
 
-    SOURCE is a node's URL, a ledger export or a data directory; by default, the previous one. The
-    command reads only new blocks, verifies their signatures, contracts and certificates, and adds
-    the certified ones to the mirror and its tables. It also asks again for withheld exchanges. The
-    token is never stored. The previous source is used only with the same token as before.
+    SOURCE is a node's URL, a ledger export or a data directory; by default, the previous one, or
+    else the context's node. The command reads only new blocks, verifies their signatures, contracts
+    and certificates, and adds the certified ones to the mirror and its tables. It also asks again
+    for withheld exchanges. The previous source gets only its saved token, or the same as before.
 
     A forked or invalid source is a finding (exit code 1): the mirror is unchanged, and keeps what
     the source served in `evidence/`. A source that is behind the mirror is reported as older. An
@@ -56,11 +55,7 @@ def sync(
     concordat audit sync --token @auditor.token
     """
     self_test()
-    if source is None or genesis_path is None:
-        with Mirror.open(mirror_path) as mirror:
-            source, genesis = source or _get_previous_source(mirror.status, token), mirror.genesis
-    if genesis_path is not None:
-        genesis = read_genesis(genesis_path)
+    source, genesis = _choose_source(source, genesis_path, mirror_path, token)
     checkpoints = TrustedCheckpointStore(default_directory())
     try:
         with progress_bar("Synchronizing") as update:
@@ -68,7 +63,7 @@ def sync(
                 mirror_path,
                 source,
                 genesis=genesis,
-                token=token,
+                token=load_credentials(source, token),
                 progress=lambda step, done, total: update(done, total, step),
                 anchor=checkpoints.load_newest_anchor(genesis),
                 retry_now=True,
@@ -90,13 +85,26 @@ def sync(
         raise SystemExit(ExitCode.FINDING)
 
 
+def _choose_source(
+    source: str | None, genesis_path: Path | None, mirror_path: Path, token: str | None
+) -> tuple[str, GenesisFile]:
+    """Return the source and the genesis. The mirror's own come before the current context's."""
+    if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
+        source = resolve_target(source)
+    prefers_context = contexts.get_requested_name() or not (mirror_path / STATUS_FILE).exists()
+    genesis = find_genesis(genesis_path) if genesis_path or prefers_context else None
+    if genesis is None or (source is None and not prefers_context):
+        with Mirror.open(mirror_path) as mirror:
+            genesis = genesis or mirror.genesis
+            if source is None and not prefers_context:
+                source = _get_previous_source(mirror.status, token)
+    return resolve_target(source), genesis
+
+
 def _get_previous_source(status: MirrorStatus, token: str | None) -> str:
     """Return the last source. `watch` may have chosen it, so it gets no other node's token."""
-    try:
-        if not is_live(status.source) or digest_token(token) == status.token_digest:
-            return status.source
-    except InvalidToken as error:
-        raise CommandError(str(error), error.remedy) from None
+    if token is None or not is_live(status.source) or digest_token(token) == status.token_digest:
+        return status.source
     raise CommandError(
         f"the previous source, {status.source}, was read with another token",
         "Specify the URL of the node that issued this token.",

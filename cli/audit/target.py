@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 from audit.sources.loader import open_ledger
 from audit.verify.verifier import LedgerSource
+from cli.client import load_credentials
 from cli.output import CommandError, ExitCode
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
@@ -26,7 +27,7 @@ def open_target(
         SourceUnreadable: The target cannot be read.
     """
     try:
-        with open_ledger(target, token, genesis=genesis) as source:
+        with open_ledger(target, load_credentials(target, token), genesis=genesis) as source:
             yield source
     except LedgerError as error:
         raise CommandError(

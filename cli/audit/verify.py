@@ -15,7 +15,7 @@ from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records,
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
 from audit.verify.verifier import STEPS, AuditResult, LedgerSource, Level, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
-from cli.client import target_options
+from cli.client import load_credentials, resolve_target, target_options
 from cli.output import (
     ExitCode,
     Output,
@@ -26,7 +26,7 @@ from cli.output import (
     print_wrapped,
     progress_bar,
 )
-from cli.proof_files import GenesisOption, read_genesis
+from cli.proof_files import GenesisOption, require_genesis
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -35,7 +35,7 @@ LEVELS = ("structure", "signatures", "full")
 
 
 @click.command()
-@click.argument("target")
+@click.argument("target", required=False)
 @GenesisOption
 @click.option(
     "--level",
@@ -70,8 +70,8 @@ LEVELS = ("structure", "signatures", "full")
 @target_options
 @output_options
 def verify(
-    target: str,
-    genesis_path: Path,
+    target: str | None,
+    genesis_path: Path | None,
     level: Level,
     state_dir: Path | None,
     no_state: bool,
@@ -81,7 +81,8 @@ def verify(
 ) -> None:
     """Verify the ledger in TARGET: a node's URL, a stopped node's directory, an export or a mirror.
 
-    Exits with 0 if the ledger is valid, 1 if it is invalid, and 3 if it could not be read.
+    The default is the context's node. Exits with 0 if the ledger is valid, 1 if it is invalid, and
+    3 if it could not be read.
 
     The command saves the last verified checkpoint of each ledger and rejects a ledger that
     conflicts with it. A copy that ends before it is reported as older, and is unconfirmed (exit
@@ -97,7 +98,8 @@ def verify(
         --token @auditor.token
     """
     self_test()
-    genesis = read_genesis(genesis_path)
+    target, genesis = resolve_target(target), require_genesis(genesis_path)
+    token = load_credentials(target, token)
     checkpoint_store = TrustedCheckpointStore(state_dir or default_directory())
     trusted = None if no_state else checkpoint_store.load_newest_anchor(genesis)
     with LevelDbScratchStore() as scratch, open_ledger(target, token) as source:

@@ -13,12 +13,13 @@ from audit.monitor.nodes import WatchedNode
 from audit.monitor.store import FindingStore
 from audit.monitor.watcher import UNAVAILABLE_MS, Round, Watcher
 from audit.sources.loader import is_live
+from audit.sources.mirror_source import STATUS_FILE
 from cli.audit.compare import TokensOption, assign_tokens
 from cli.audit.findings import print_findings
 from cli.audit.mirror_options import mirror_option
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, error_console, output_options
-from cli.proof_files import read_genesis
+from cli.proof_files import GenesisOption, find_genesis
 from common.tokens import read_token
 
 
@@ -26,12 +27,7 @@ from common.tokens import read_token
 @click.argument("urls", metavar="NODE...", nargs=-1, required=True)
 @TokensOption
 @CaOption
-@click.option(
-    "--genesis",
-    "genesis_path",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="The consortium's genesis file. Required to create the mirror.",
-)
+@GenesisOption
 @click.option("--once", is_flag=True, help="Run one round and exit, for example from cron.")
 @click.option(
     "--interval-seconds",
@@ -86,7 +82,8 @@ def watch_command(
         raise click.UsageError("each NODE and the webhook must be an http:// or https:// URL")
     secrets = map(read_token, assign_tokens(urls, tokens))
     nodes = [WatchedNode(url, secret) for url, secret in zip(urls, secrets, strict=True)]
-    genesis = None if genesis_path is None else read_genesis(genesis_path)
+    has_mirror = (mirror_path / STATUS_FILE).exists()
+    genesis = None if has_mirror and genesis_path is None else find_genesis(genesis_path)
     if genesis is not None:
         mirror_path.mkdir(parents=True, exist_ok=True)
     elif not mirror_path.is_dir():

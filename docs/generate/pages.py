@@ -25,6 +25,7 @@ from audit.analysis.reconciliation import DISCREPANCIES
 from audit.analysis.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from common.click_help import CommandWithLists
+from common.click_options import CONTEXT_SETTINGS
 from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS
 from common.statistics.anomalies import RULES
 from common.statistics.metrics import METRICS
@@ -84,10 +85,12 @@ def metrics_table() -> str:
 COMMON_OPTIONS = (
     "--genesis",
     "--config",
+    "--context",
     "--url",
     "--token",
     "--ca",
     "--format",
+    "--json",
     "--output",
     "--dry-run",
     "--idempotency-key",
@@ -128,7 +131,8 @@ def _describe_command(name: str, command: click.Command) -> str:
     if isinstance(command, click.Group):
         return "\n\n".join((f"{'###' if ' ' in name else '##'} `{name}`", *description))
     options = {param.opts[-1]: param for param in command.params if isinstance(param, click.Option)}
-    arguments = command.collect_usage_pieces(click.Context(command, info_name=name))
+    context = click.Context(command, info_name=name, **CONTEXT_SETTINGS)
+    arguments = command.collect_usage_pieces(context)
     required = [f"{flag} …" for flag, option in options.items() if option.required]
     usage = " ".join((name, *arguments, *required)).replace(" [OPTIONS]", "")
     parts = [f"### `{name}`", f"    {usage}", *description]

@@ -67,9 +67,7 @@ def run(command: list[str], *, text: str = "") -> str:
         command, input=text, text=True, capture_output=True, check=False
     )
     if result.returncode != 0:
-        raise DemoFailed(
-            f"{' '.join(command[:4])}: {result.stderr.strip() or result.stdout.strip()}"
-        )
+        raise DemoFailed(f"{' '.join(command[:4])}: {(result.stderr + result.stdout).strip()}")
     return result.stdout
 
 

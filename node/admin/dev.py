@@ -36,6 +36,7 @@ from ledger.genesis import FounderSignature, Genesis, GenesisFile, Setting
 from ledger.statements import genesis_statement
 from node.admin import sample_api
 from node.admin.init import init_node
+from node.admin.output import flush_result, report
 from node.admin.server.http_server import HttpServer
 from node.admin.server.main import bind_http_socket
 from node.admin.server.reload import hot_reload
@@ -196,7 +197,7 @@ def _install_signal_handlers(sighup_events: list[asyncio.Event]) -> None:
         if in_terminal and not _has_terminal():
             main_task.cancel()
             return
-        click.echo("each department reloads its node.toml; any errors are logged below")
+        click.echo("each department reloads its node.toml; any errors are logged below", err=True)
         for event in sighup_events:
             event.set()
 
@@ -520,12 +521,13 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         f"  export URL={urls['service-desk']} TOKEN={dev_token('service-desk', 'app')}",
         f"  export GRANT={grant_id}",
         f"  export GENESIS={shlex.quote(str(base / 'service-desk' / 'genesis.json'))}",
-        f"  export CONCORDAT_URL={urls['tax-office']}",
-        f"  export CONCORDAT_TOKEN={dev_token('tax-office', 'steward')}",
+        f"  concordat login {urls['tax-office']} --token {dev_token('tax-office', 'steward')}",
         "  concordat exchange get $GRANT --url $URL --token $TOKEN \\",
         "    --case A-1 --where id_number=SYN-0001",
         "",
         f"After editing a node.toml in {base}, run: kill -HUP {os.getpid()}",
         "Next: docs/guides/building-an-application.md. Press Ctrl-C to stop.",
     ]
-    click.echo("\n".join(lines))
+    tokens = {name: {role: dev_token(name, role) for role in ROLES} for name in urls}
+    report("\n".join(lines), directory=base, urls=urls, tokens=tokens, grant_id=grant_id)
+    flush_result()

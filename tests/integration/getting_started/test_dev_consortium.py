@@ -105,8 +105,10 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
             paste(f"{exports}; cat $GENESIS; echo $URL")
             == f"{first.genesis.read_text()}{first.url}\n"
         )
+        assert not Path(os.environ["CONCORDAT_CONFIG_DIR"]).exists()
         assert len(log[log.index("ready ") :].splitlines()) < 24
         assert "Ada Example" in paste(read_block())
+        assert "tax-office-steward" in paste(f"{exports}; concordat context --json")
         folder = tmp_path / "dev" / "tax-office"
         (folder / "trees.csv").write_text("number,species\n1,lime\n")
         with (folder / "node.toml").open("a") as file:

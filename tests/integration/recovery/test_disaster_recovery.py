@@ -215,7 +215,8 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
         cluster.wait_ready(each)
     resume = page_command("concordat consortium propose resume-department")
     at = ("--url", housing.url, "--token", housing.tokens["delegate"], "--format=json")
-    proposal = json.loads(output_of(*resume, *at))["record_id"]
+    written, _ = json.JSONDecoder().raw_decode(output_of(*resume, *at))
+    proposal = written["record_id"]
     wait_for(lambda: has_converged(cluster), "the proposal to be everywhere")
     tourism.client("delegate").post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
     wait_for(lambda: has_converged(cluster), "health to know that it is back")

@@ -310,6 +310,8 @@ def test_service_is_published_and_updated_from_its_url(node: DevConsortium) -> N
             assert done.exit_code == 0, done.output
     assert json.loads(done.stdout)["dataset"] == "registry/persons"
     served = run_cli(node, "dataset", "download-description", "registry/persons").stdout
+    as_json = run_cli(node, "dataset", "download-description", "registry/persons", "--json")
+    assert json.loads(as_json.stdout)["content"] == served
     assert json.loads(served)["paths"][f"/{0:050}"] == item
     assert config.read_text().count(f'url = "{server.url.removesuffix("/api")}"') == 1
 

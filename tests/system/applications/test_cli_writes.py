@@ -85,7 +85,7 @@ def test_emergency_is_not_presented_as_a_matter_for_the_policy(node: DevConsorti
     declared = CliRunner().invoke(main, [*declare, "--url", node.url, "--token", node.token])
     assert "must confirm" in declared.output and "policy" not in declared.output
 
-    emergency_id = declared.output.split()[1]
+    emergency_id = declared.stdout.split()[1]
     token = "cct_dev-registry-steward"
     with Client(registry_url, token) as registry:
         wait_for(lambda: emergency_id in str(list(registry.list_grants())), "the declaration")

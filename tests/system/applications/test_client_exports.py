@@ -232,6 +232,7 @@ def test_download_hashes_whole_chunks(tmp_path: Path, size: int) -> None:
 def test_command_reports_refusal_without_progress_bar(node: DevConsortium, tmp_path: Path) -> None:
     arguments = ["exchange", "export", node.grant_id, "-o", f"{tmp_path}/a.csv", "--case", "N-3"]
     done = CliRunner().invoke(main, [*arguments, "--url", node.url, "--token", APP_TOKEN])
-    error, remedy = done.output.splitlines()
+    actor, error, remedy = done.output.splitlines()
+    assert actor == f"acting as developer-app (app) of service-desk at {node.url}"
     assert done.exit_code == 3 and error.startswith("error: mode-not-granted: ")
     assert remedy.startswith("  what to do: ") and not list(tmp_path.iterdir())

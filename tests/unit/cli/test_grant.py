@@ -62,7 +62,8 @@ def test_changed_term_is_listed_with_its_old_value(writer: Any) -> None:
 
 
 def test_version_reaches_node_beside_other_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
-    send = Mock(side_effect=lambda request, **_: httpx2.Response(200, json={}, request=request))
+    body = {"name": "anna", "role": "steward", "department": "housing"}
+    send = Mock(side_effect=lambda request, **_: httpx2.Response(200, json=body, request=request))
     monkeypatch.setattr(httpx2.Client, "send", send)
     with click.Context(click.Command("approve")):
         connect("http://127.0.0.1:1", "cct_x").post("/v1/grants/ab/approve?version=2", dry_run=True)

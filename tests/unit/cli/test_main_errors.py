@@ -37,6 +37,10 @@ class NoQuorumHandler(BaseHTTPRequestHandler):
     keys: ClassVar[list[str]] = []
 
     def do_GET(self) -> None:
+        if self.path == "/v1/whoami":
+            identity = {"name": "anna", "role": "steward", "department": "housing"}
+            NoQuorumHandler._answer(self, 200, identity)
+            return
         self._answer(200, {"not_ready_reason": "registry and tax-office are not connected"})
 
     def do_POST(self) -> None:

@@ -5,6 +5,7 @@ import re
 import click
 import pytest
 
+from common.click_options import CONTEXT_SETTINGS
 from docs.generate.pages import commands
 
 GROUPS = {name: each for name, each in commands().items() if isinstance(each, click.Group)}
@@ -12,7 +13,8 @@ GROUPS = {name: each for name, each in commands().items() if isinstance(each, cl
 
 def format_help(name: str, columns: int) -> str:
     command = commands()[name]
-    return command.get_help(click.Context(command, info_name=name, terminal_width=columns - 2))
+    context = click.Context(command, info_name=name, terminal_width=columns - 2, **CONTEXT_SETTINGS)
+    return command.get_help(context)
 
 
 @pytest.mark.parametrize("name", GROUPS)
