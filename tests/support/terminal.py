@@ -9,7 +9,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from click.testing import CliRunner
+
 from cli.client import Client
+from cli.main import main
 from cli.output import CommandError
 from support.write_load import wait_for
 
@@ -26,6 +29,7 @@ class Terminal:
         self.replacements = dict(replacements)
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self.variables = {**os.environ, "PATH": path, **variables}
+        self._login: dict[str, str] = {}
 
     def run(self, commands: str | Sequence[str], *, typed: str = "", status: int = 0) -> str:
         """Run the commands, assert their exit status, and return their combined output."""
@@ -35,6 +39,12 @@ class Terminal:
             line = re.sub(pattern, lambda match: self.replacements[match[0]], command)
             if line.startswith("export "):
                 self.variables.update(word.split("=", 1) for word in shlex.split(line)[1:])
+                continue
+            if login := re.fullmatch(r"concordat login (\S+) --token (cct_dev-\S+)", line):
+                # The guides change roles dozens of times, and a process takes long to start.
+                result = CliRunner().invoke(main, line.split()[1:], env=self.variables)
+                assert result.exit_code == 0, result.output
+                self._login = {"CONCORDAT_URL": login[1], "CONCORDAT_TOKEN": login[2]}
                 continue
             self._wait_for_earlier_writes()
             done = subprocess.run(
@@ -52,7 +62,8 @@ class Terminal:
 
     def _wait_for_earlier_writes(self) -> None:
         """Use a read barrier, because the previous command may have gone to another node."""
-        if "CONCORDAT_URL" not in self.variables:
+        variables = self._login | self.variables
+        if "CONCORDAT_URL" not in variables:
             return
 
         def is_confirmed() -> bool:
@@ -64,6 +75,6 @@ class Terminal:
                 return False
             return True
 
-        url, token = self.variables["CONCORDAT_URL"], self.variables["CONCORDAT_TOKEN"]
+        url, token = variables["CONCORDAT_URL"], variables["CONCORDAT_TOKEN"]
         with closing(Client(url, token)) as client:
             wait_for(is_confirmed, "a leader to confirm a read")
