@@ -29,6 +29,7 @@ from node.admin.commands.tokens import TOKEN_DAYS
 from node.admin.founding.coordinator import Coordinator
 from node.admin.founding.founder import CeremonyFailed, Founder
 from node.admin.init import check_host_port, check_names, init_node, load_founder
+from node.admin.output import is_json, report
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
 from node.errors import Unavailable
@@ -114,7 +115,7 @@ def found(
         )
 
     own = enrolment.enrolment.department
-    role = coordinator or Coordinator(own, others, assemble=assemble, report=_report)
+    role = coordinator or Coordinator(own, others, assemble=assemble, notify=_notify)
     _finish_node(config, _run_ceremony(config, enrolment, role))
 
 
@@ -125,19 +126,25 @@ def _prepare_node(
     path, token = directory / "node.toml", select_token(pkcs11)
     if path.exists():
         enrolment = load_founder(directory, token=token, **options)
-        _report(f"using the keys in {directory}, and the recovery key that was shown with them")
+        _notify(f"using the keys in {directory}, and the recovery key that was shown with them")
     else:
         recovery = RecoveryKey.generate()
         enrolment = init_node(
             directory,
             recovery=recovery,
-            show_recovery_key=lambda: print_recovery_key(recovery, is_first=True),
+            show_recovery_key=lambda: _show_recovery_key(recovery),
             token=token,
             resume=True,
             **options,
         )
     drop_privileges(path)
     return load_config(path), enrolment
+
+
+def _show_recovery_key(recovery: RecoveryKey) -> None:
+    if is_json():  # the command may be killed long before it prints its result
+        click.echo(f"recovery key: {recovery.format_for_paper()}")
+    print_recovery_key(recovery, is_first=True)
 
 
 def _run_ceremony(
@@ -147,7 +154,7 @@ def _run_ceremony(
     path = config.path(config.node.genesis)
     try:
         with start_blocking_portal() as portal:
-            founder = Founder(config, enrolment, coordinator, portal=portal, report=_report)
+            founder = Founder(config, enrolment, coordinator, portal=portal, notify=_notify)
             if path.exists():
                 genesis = load_genesis(path)
                 own = enrolment.enrolment.department
@@ -169,11 +176,11 @@ def _confirm(genesis: GenesisFile) -> None:
     print_genesis(genesis.genesis)
     names = ", ".join(entry.department for entry in genesis.genesis.departments)
     click.echo(f"fingerprint: {genesis.fingerprint}")
-    _report(f"Hold one telephone call with all founders: {names}.")
-    _report("Nobody signs until each of them has read out this same fingerprint.")
+    _notify(f"Hold one telephone call with all founders: {names}.")
+    _notify("Nobody signs until each of them has read out this same fingerprint.")
     prompt = "To sign, enter the fingerprint that you heard"
     while not matches_fingerprint(click.prompt(prompt, err=True), genesis):
-        _report("That does not match. Unless you mistyped it, tell everybody to press Ctrl-C.")
+        _notify("That does not match. Unless you mistyped it, tell everybody to press Ctrl-C.")
 
 
 def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
@@ -181,8 +188,9 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     from node.admin.server.setup import validate_setup
 
     path = config.path(config.node.genesis)
-    click.echo(f"founded:     {path} is signed by all founders")
-    click.echo(f"fingerprint: {load_genesis(path).fingerprint}")
+    fingerprint = load_genesis(path).fingerprint
+    report(f"founded:     {path} is signed by all founders", genesis=path)
+    report(f"fingerprint: {fingerprint}", fingerprint=fingerprint, connection_errors=connections)
     for name, error in connections.items():
         click.echo(f"connection to {name}: {error or 'ok'}")
     tokens = config.path(config.node.tokens)
@@ -191,7 +199,7 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     else:
         expires_at_ms = system_time_ms() + TOKEN_DAYS * DAY_MS
         secret = TokenStore(tokens).add(name="steward", role="steward", expires_at_ms=expires_at_ms)
-        click.echo(f"steward's token: {secret}")
+        report(f"steward's token: {secret}", token=secret)
         click.echo(f"             It is shown only once, and is valid for {TOKEN_DAYS} days")
     validate_setup(config)
     if unreachable := [name for name, error in connections.items() if error]:
@@ -205,5 +213,5 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     click.echo("next:        start the node, for example with `systemctl start concordat`")
 
 
-def _report(line: str) -> None:
+def _notify(line: str) -> None:
     click.echo("\n".join(wrap(line, get_width())), err=True)

@@ -30,12 +30,12 @@ class Coordinator:
         others: Sequence[str],
         *,
         assemble: Callable[[Sequence[EnrolledDepartment]], GenesisFile],
-        report: Callable[[str], None],
+        notify: Callable[[str], None],
     ) -> None:
         self._founders = sorted({own.department, *others})
         self._enrolled = {own.department: own}
         self._assemble = assemble
-        self._report = report
+        self._notify = notify
         self._refused: set[str] = set()
         self._genesis: GenesisFile | None = None
         self._is_released = False
@@ -51,7 +51,7 @@ class Coordinator:
         if name not in self._enrolled:
             file.check()
             self._enrolled[name] = founder
-            self._report(f"{name} has enrolled, from {source}")
+            self._notify(f"{name} has enrolled, from {source}")
         if self._enrolled[name] != founder:
             return self._refuse(name, source, "different-keys")
         if request.is_finished and self._is_released:
@@ -90,5 +90,5 @@ class Coordinator:
         has_room = name in self._founders or len(self._refused) < STRANGERS_SHOWN_MAX
         if name not in self._refused and has_room:
             self._refused.add(name)
-            self._report(f"warning: refused {name}, from {source}: {REFUSALS[refusal]}")
+            self._notify(f"warning: refused {name}, from {source}: {REFUSALS[refusal]}")
         return Response(refusal=refusal)

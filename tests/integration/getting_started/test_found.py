@@ -109,9 +109,13 @@ def test_interrupted_runs_are_repeated_with_the_same_keys(founders: Founders) ->
 
 def test_founder_that_cannot_be_reached_is_reported(founders: Founders) -> None:
     listen = f"127.0.0.1:{founders.ports['stranger'][0]}"
-    housing, health = founders.start("housing"), founders.start("health", "--rpc-listen", listen)
+    housing, health = (
+        founders.start("housing"),
+        founders.start("health", "--rpc-listen", listen, "--json"),
+    )
+    health.expect("recovery key: AGE")
     confirm_fingerprint(housing, health)
-    health.finish()
+    assert '"token": "cct_' in health.finish()
     output = housing.finish(1)
     assert "connection to health: the connection was refused" in output
     assert "steward's token: cct_" in output
