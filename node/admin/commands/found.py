@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
-from anyio.from_thread import start_blocking_portal
 
 from common.click_types import parse_translations
 from common.founding import (
@@ -26,8 +25,6 @@ from node.admin.commands.enrolment import new_node_options
 from node.admin.commands.options import handle_errors
 from node.admin.commands.prompts import print_recovery_key
 from node.admin.commands.tokens import TOKEN_DAYS
-from node.admin.founding.coordinator import Coordinator
-from node.admin.founding.founder import CeremonyFailed, Founder
 from node.admin.init import check_host_port, check_names, init_node, load_founder
 from node.admin.output import is_json, report
 from node.admin.recovery_key import RecoveryKey
@@ -38,6 +35,9 @@ from node.replication.credentials.pkcs11 import select_token
 from node.system.files import drop_privileges
 from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
+
+if TYPE_CHECKING:
+    from node.admin.founding.coordinator import Coordinator
 
 GENESIS_TIME_STEP_MS = 6 * 3_600_000
 """The genesis is dated in steps from the coordinator's enrolment.
@@ -89,6 +89,8 @@ def found(
         --title "Health Commission" --rpc-address health.example:7400 \\
         --coordinator housing.example:7400
     """
+    from node.admin.founding.coordinator import Coordinator
+
     has_coordinator_options = consortium or consortium_translations or others or voters or settings
     if coordinator and not has_coordinator_options:
         check_host_port("--coordinator", coordinator)
@@ -148,9 +150,13 @@ def _show_recovery_key(recovery: RecoveryKey) -> None:
 
 
 def _run_ceremony(
-    config: Config, enrolment: EnrolmentFile, coordinator: Coordinator | str
+    config: Config, enrolment: EnrolmentFile, coordinator: "Coordinator | str"
 ) -> dict[str, str | None]:
     """Obtain the signed genesis, and return the results of `Founder.test_connections`, if any."""
+    from anyio.from_thread import start_blocking_portal
+
+    from node.admin.founding.founder import CeremonyFailed, Founder
+
     path = config.path(config.node.genesis)
     try:
         with start_blocking_portal() as portal:
