@@ -4,7 +4,7 @@ A lookup takes three round trips, and leaves nothing in the session, which PgBou
 
 1. BEGIN and the settings. They also show that the pooled connection still works.
 2. The table's lock, the cursor and its first page, in pipeline mode.
-3. ROLLBACK, which closes the cursor.
+3. ROLLBACK, which closes the cursor, and the end of the pipeline.
 
 Values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...) are loaded in
 PostgreSQL's own text representation.
@@ -155,20 +155,14 @@ class PostgresqlDriver(Driver):
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
         """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
-        with self._reject_warnings(select) as native:
-            is_declared = False
-
-            def fetch(count: int) -> Any:
-                nonlocal is_declared
-                with _pipeline(native):
-                    if not is_declared:
-                        _lock_table(native, select)
-                        native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
-                        is_declared = True
-                    page = native.execute(f"FETCH {count} FROM rows")
-                return page.fetchall()
-
-            yield chain.from_iterable(fetch_pages(fetch))
+        # Pages are fetched before the pipeline's Sync is queued. Otherwise psycopg would wait for
+        # its result too, and discard the error with which the server has ended the session.
+        with self._reject_warnings(select) as native, _pipeline(native):
+            _lock_table(native, select)
+            native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
+            pages = fetch_pages(lambda count: native.execute(f"FETCH {count} FROM rows").fetchall())
+            yield chain.from_iterable(pages)
+            native.execute("ROLLBACK")
 
     def copy(self, select: Select) -> Generator[bytes, None, None]:
         """See `Driver.copy`."""

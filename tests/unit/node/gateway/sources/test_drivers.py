@@ -370,6 +370,22 @@ def test_terminated_backend_interrupts_a_lookup(postgresql: Database, postgresql
         with pytest.raises(SourceUnavailable) as found:
             lookup.result()
     assert found.value.cause == "interrupted", found.value
+    assert "due to administrator command" in str(found.value)
+
+
+def test_termination_is_reported_while_waiting_for_a_lock(postgresql: Database) -> None:
+    postgresql.run("CREATE TABLE awaited AS SELECT 1 AS id")
+    with (
+        postgresql.source("awaited") as source,
+        ThreadPoolExecutor(1) as pool,
+        psycopg.connect(postgresql.url) as writer,
+    ):
+        source.describe()
+        writer.execute("LOCK awaited")
+        lookup = pool.submit(read, source, [ID])
+        postgresql.wait_for("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted")
+        with pytest.raises(SourceUnavailable, match="due to administrator command"):
+            lookup.result()
 
 
 def test_error_is_reported_whenever_it_arrives_in_the_pipeline(
