@@ -5,6 +5,7 @@ Start at `main`, which maps each command to its module. The shared modules are:
     client          HTTP client and connection options
     write_options   options and output of commands that write a record
     file_source     suggests and configures a file source, on the node's machine
+    database_source the same for a database's table
     service_source  the same for a REST or SOAP service
     file_options    options for a source and its file settings
     prompts         interactive prompts, which options can replace

@@ -12,7 +12,7 @@ from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.dataset_add import OFFER_TERMS, dataset_add, print_offer
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
-from cli.file_options import file_options
+from cli.file_options import check_no_password, file_options
 from cli.output import (
     CommandError,
     ExitCode,
@@ -222,6 +222,7 @@ def dataset_propose(
     concordat dataset propose residents.csv -o residents.json
     concordat dataset propose residents -o residents.json
     """
+    check_no_password(source)
     if offer_path is not None and offer_path.exists():
         raise CommandError(f"{offer_path}: File exists", "Choose another name.")
     if Path(source).is_file():

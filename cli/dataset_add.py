@@ -1,19 +1,20 @@
-"""`concordat dataset add`: publish a file on the node's machine as a dataset."""
+"""`concordat dataset add`: publish a file or a database's table, on the node's machine."""
 
 import secrets
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 
 import click
 
 from cli.client import Client, connect, node_options
-from cli.file_options import add_options, file_options
+from cli.file_options import add_options, file_options, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
 from cli.terms import summarize_rows
-from common.click_types import ExistingFile, translation_option
+from common.click_types import translation_option
 from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
@@ -27,7 +28,7 @@ from contracts.catalogue import (
 )
 
 if TYPE_CHECKING:
-    from cli.file_source import FileSourcePlan, SourcePlan
+    from cli.file_source import SourcePlan, TableSourcePlan
 
 CLASSIFICATIONS = {
     "public": "anybody may know it",
@@ -81,8 +82,12 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @click.command("add")
-@click.argument("file", type=ExistingFile)
+@click.argument("source", callback=lambda _context, _argument, text: parse_location(text))
 @node_options
+@click.option("--table", help="The database's table or view.")
+@click.option("--schema", help="The table's schema; in PostgreSQL, public by default.")
+@click.option("--password-file", type=click.File("rb"), help="The login's password; - for stdin.")
+@click.option("--allow-row-security", is_flag=True, help="Let PostgreSQL's policies hide rows.")
 @file_options
 @click.option("--field", "fields", multiple=True, help="A field to publish; repeatable.")
 @click.option("--type", "types", multiple=True, metavar="FIELD=TYPE", help="Correct a type.")
@@ -99,7 +104,8 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @offer_options
 @output_options
 def dataset_add(
-    file: Path,
+    source: Path | str,
+    password_file: BinaryIO | None,
     url: str,
     token: str | None,
     config_path: Path | None,
@@ -109,31 +115,42 @@ def dataset_add(
     output: Output,
     **terms: Any,
 ) -> None:
-    """Publish a file as a dataset.
+    """Publish a file or a table as a dataset.
 
-    FILE is a CSV, Parquet, JSON, XLSX, XLS or ODS file. Run it on the node's machine, as a user who
-    may edit node.toml, with a steward's token. It previews the file, asks for whatever no option
-    has given, and checks every row. Then it adds the source to node.toml, reloads the node's
-    sources and publishes the description. If it fails or is cancelled, node.toml is left as it was.
-    The file stays where it is.
+    SOURCE is a CSV, Parquet, JSON, XLSX, XLS, ODS or SQLite file, or a database's URL without its
+    password. Run it on the node's machine, as root or the node's user, with a steward's token. It
+    previews the data, asks for whatever no option has given, and checks every row. Then it adds the
+    source to node.toml, with any password in a private file beside it, and publishes the
+    description. If it fails or is cancelled, nothing is changed. The data stays where it is.
 
     \b
-    concordat dataset add trees.csv
+    concordat dataset add postgresql://gateway@db/registry --table permits
     concordat dataset add trees.csv --yes --classification public --sharing open
     """
+    from cli.database_source import is_sqlite, plan_table
     from cli.file_source import choose_name, load_node_config, plan_source  # imports DuckDB
 
     client, prompter = connect(url, token), Prompter(yes)
     config = load_node_config(config_path, client)
-    name = choose_name(file.stem, name, prompter)
-    full_name = f"{config.node.department}/{name}"
-    if any(each["name"] == name for each in client.pages(_PATH, publisher=config.node.department)):
-        raise CommandError(
-            f"{full_name} is already published",
-            "Choose another name with --name, or use `concordat dataset change`.",
-        )
-    with output.previewing():
-        plan = plan_source(file, config, settings | {"dataset": name}, prompter)
+    settings |= {key: terms[key] for key in ("table", "schema", "allow_row_security") if terms[key]}
+
+    def choose_new_name(title: str) -> str:
+        chosen, department = choose_name(title, name, prompter), config.node.department
+        if any(each["name"] == chosen for each in client.pages(_PATH, publisher=department)):
+            raise CommandError(
+                f"{department}/{chosen} is already published",
+                "Choose another name with --name, or use `concordat dataset change`.",
+            )
+        return chosen
+
+    with output.previewing(), ExitStack() as stack:
+        if isinstance(source, str) or "table" in settings or is_sqlite(source):
+            plan = stack.enter_context(
+                plan_table(source, config, settings, prompter, password_file, choose_new_name)
+            )
+        else:
+            settings["dataset"] = choose_new_name(source.stem)
+            plan = plan_source(source, config, settings, prompter)
         offer = _complete_offer(plan, terms, prompter)
     publish_offer(client, plan, offer, prompter, output)
 
@@ -161,7 +178,8 @@ def publish_offer(
         print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
-    _publish(client, plan, write, prompter if is_change else None)
+    for advice in _publish(client, plan, write, prompter if is_change else None):
+        error_console.print(f"warning: {advice}", markup=False)
     output.result(
         {"dataset": full_name, "config": config.file, "offer": offer},
         lambda: console.print(f"{full_name} is published, and its source is in {config.file}"),
@@ -203,14 +221,14 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
 
 
 def _complete_offer(
-    plan: "FileSourcePlan", terms: dict[str, Any], prompter: Prompter
+    plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
 ) -> dict[str, Any]:
-    """Return the body of `POST /v1/datasets`, with fields that the whole file can supply."""
+    """Return the body of `POST /v1/datasets`, with fields that every row can supply."""
     offer = dict(plan.draft.offer)
     if prompter.takes_defaults and not terms["fields"]:
         _check_no_column_is_left_out(plan)
     fields = _choose_fields(plan, terms, prompter)
-    _check_whole_file(plan, fields)
+    _check_every_row(plan, fields)
     offer["fields"] = list(fields.values())
     fill_common_terms(offer, terms, prompter)
     offer["classification"] = ask_class("classification", terms, prompter)
@@ -231,17 +249,17 @@ def _complete_offer(
     return offer
 
 
-def _check_no_column_is_left_out(plan: "FileSourcePlan") -> None:
+def _check_no_column_is_left_out(plan: "TableSourcePlan") -> None:
     if reasons := plan.draft.left_out:
         options = " ".join(f"--field {field['name']}" for field in plan.draft.offer["fields"])
         raise CommandError(
             "\n  ".join(["some columns cannot be published:", *reasons]),
-            f"Correct the file or its settings. To publish only the others, add:\n  {options}",
+            f"Correct the source or its settings. To publish only the others, add:\n  {options}",
         )
 
 
 def _choose_fields(
-    plan: "FileSourcePlan", terms: dict[str, Any], prompter: Prompter
+    plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
 ) -> dict[str, dict[str, Any]]:
     """Return the selected fields by name. A mistyped answer is asked for again."""
     available = {field["name"]: dict(field) for field in plan.draft.offer["fields"]}
@@ -278,20 +296,20 @@ def _get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
     return fields[name]
 
 
-def _check_whole_file(plan: "FileSourcePlan", fields: dict[str, dict[str, Any]]) -> None:
+def _check_every_row(plan: "TableSourcePlan", fields: dict[str, dict[str, Any]]) -> None:
     """Read every row as a lookup would. Raises CommandError if a value does not fit its field."""
-    error_console.print("checking every row of the file")
+    error_console.print("checking every row")
     if errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
         options = " ".join(f"--type {n}=text" for n in errors if fields[n]["type"] != "text")
         raise CommandError(
-            "nothing was written: the file does not match the fields:"
+            "nothing was written: the source does not match the fields:"
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
-            f"Correct the file, or pass {options or '--type FIELD=TYPE'}",
+            f"Correct the source, or pass {options or '--type FIELD=TYPE'}",
         )
 
 
 def _choose_normalization(
-    plan: "FileSourcePlan", subject: SourceField, prompter: Prompter
+    plan: "TableSourcePlan", subject: SourceField, prompter: Prompter
 ) -> list[str]:
     problems = plan.find_spelling_problems(subject)
     if not problems:
@@ -314,14 +332,16 @@ def _check_offer(write: Callable[..., Any]) -> list[str]:
 def _not_published(reasons: Sequence[str]) -> CommandError:
     return CommandError(
         "nothing was published:" + "".join(f"\n  {reason}" for reason in reasons),
-        "Correct the file or your answers, and run the command again.",
+        "Correct the source or your answers, and run the command again.",
     )
 
 
 def _publish(
     client: Client, plan: "SourcePlan", write: Callable[..., Any], prompter: Prompter | None
-) -> None:
-    """Configure the source and publish. The source is removed only if publishing definitely failed.
+) -> list[str]:
+    """Configure the source, publish, and return the node's advice, such as a missing index.
+
+    The source is removed only if publishing definitely failed.
 
     Args:
         prompter: If given, the user may accept warnings, such as that of a removed locator.
@@ -335,8 +355,8 @@ def _publish(
         if warnings and prompter and not prompter.confirm("Publish anyway?", default=False):
             raise click.Abort
         try:
-            write(headers={"Idempotency-Key": secrets.token_hex(8)})
-            return
+            result = write(headers={"Idempotency-Key": secrets.token_hex(8)})
+            return [each for each in result["warnings"] if each not in warnings]
         except CommandError as error:
             if error.code not in ("unknown-outcome", "no-response"):
                 raise

@@ -2,14 +2,18 @@
 
 import csv
 import io
+import os
 import re
 import shlex
 from collections.abc import Callable, Mapping
 from functools import wraps
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote, unquote_plus
 
 import click
+
+from common.click_types import ExistingFile
 
 SETTINGS: dict[str, tuple[Any, str]] = {
     "kind": (click.Choice(["csv", "parquet", "json", "xlsx", "xls", "ods"]), "The file's format."),
@@ -29,6 +33,25 @@ SETTINGS: dict[str, tuple[Any, str]] = {
     ),
 }
 """The type and the help text of each setting's option."""
+
+
+def check_no_password(source: str) -> None:
+    """Raise UsageError, without quoting the argument, if it is a URL or DSN with a password."""
+    in_login = re.search(r"(?is)(:|%3a)(?!//).*@|//.*:.*@", source)
+    in_parameter = re.search(r"(?i)(pass(word|wd)?|pwd)\d*\s*=", unquote_plus(source))
+    if (in_login or in_parameter) and not os.path.exists(source):
+        raise click.UsageError(
+            "remove the password from the URL, and from your shell's history. `dataset add` asks "
+            "for it, or reads --password-file. Write an @ after the host as %40."
+        )
+
+
+def parse_location(source: str) -> Path | str:
+    """Return an existing file, or a database server's URL. Raises UsageError."""
+    check_no_password(source)
+    if source.startswith("sqlite:///"):
+        source = unquote(source.removeprefix("sqlite:///"))
+    return source if "://" in source else Path(ExistingFile.convert(source, None, None))
 
 
 def to_option(setting: str) -> str:
@@ -104,7 +127,7 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
             type=click.Path(path_type=Path, dir_okay=False),
             help="The node's configuration file. The default is that of `concordat-node`.",
         ),
-        click.option("--name", help="The dataset's short name. The default is the file's name."),
+        click.option("--name", help="The dataset's short name. By default, the file's or table's."),
         click.option("--yes", "-y", is_flag=True, help="Accept all suggestions, and ask nothing."),
     )
 

@@ -1,12 +1,9 @@
-"""Prompts for the settings of a file source, and writes them to the node's node.toml.
-
-This and `cli.service_source` are the only parts of `concordat` that must run on the node's machine.
-"""
+"""Prompts for the settings of a file source, and writes sources to the node's node.toml."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -16,38 +13,38 @@ from cli.client import Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
+from common.files import copy_owner
 from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path, load_config
-from node.errors import ConfigInvalid, NodeError
+from node.errors import NodeError
 from node.gateway.drafting import config_editor
 from node.gateway.drafting.datasets import DatasetDraft, find_spelling_problems, infer_draft
 from node.gateway.drafting.file_settings import suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.gateway.sources.base import SAMPLE_BYTES, Source, SourceDataError, SourceUnavailable
+from node.system.files import write_atomically
 
 PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
 """Number of rows shown, and the length at which their cells are cut."""
 
 CHECK_TIMEOUT_S = 3_600.0
-"""Timeout for reading a whole file."""
+"""Timeout for reading a whole file or table."""
 
 RELOAD_PATH = "/v1/sources/reload"
 
-_UNREADABLE = (
-    "Correct the file, or specify its settings. Each has an option, such as --footer-lines."
-)
+_UNREADABLE = "Correct the source, or specify its settings. Each has an option; see --help."
 
 
 @contextmanager
-def command_errors() -> Iterator[None]:
+def command_errors(remedy: str = _UNREADABLE) -> Iterator[None]:
     """Convert the errors of drafting, sources and files to `CommandError`."""
     try:
         yield
     except (NodeError, InvalidDescription) as error:
         raise CommandError(str(error), error.remedy) from None
     except (SourceDataError, SourceUnavailable) as error:
-        raise CommandError(str(error), _UNREADABLE) from None
+        raise CommandError(str(error), f"{error.operator_remedy} {remedy}".strip()) from None
     except OSError as error:
         raise CommandError(
             f"{error.filename}: {error.strerror}", "Check its permissions."
@@ -134,11 +131,31 @@ class SourcePlan:
 
 
 @dataclass(frozen=True, slots=True)
-class FileSourcePlan(SourcePlan):
-    """The source of a table in a file."""
+class TableSourcePlan(SourcePlan):
+    """The source of a table in a file or a database."""
 
     draft: DatasetDraft
     source: Source
+    password: bytes = field(repr=False)
+
+    @contextmanager
+    def install(self, client: Client | None) -> Iterator[None]:
+        """Also store the password, whose new file stays only if node.toml refers to it."""
+        path = self.config.base / self.settings.get("password_file", "")
+        is_new = bool(self.password) and not path.exists()
+        try:
+            with command_errors():
+                if is_new:
+                    write_atomically(path, self.password, mode=0o600)
+                    copy_owner(path, like=self.config.base / self.config.node.data)
+                elif self.password and path.read_bytes().strip() != self.password:
+                    raise CommandError(f"{path} has another password", "Remove it, or pass --name.")
+            with SourcePlan.install(self, client):
+                yield
+        except BaseException:
+            if is_new and f'"{path.name}"'.encode() not in self.config.file.read_bytes():
+                path.unlink(missing_ok=True)
+            raise
 
     def resolve_field_name(self, text: str) -> str:
         """Return the name of the field with this name or column heading, or else `text`."""
@@ -146,7 +163,7 @@ class FileSourcePlan(SourcePlan):
         return text if text in self.draft.headings else names.get(text.strip(), text)
 
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
-        """Read the whole file, and return the first error of each field that has one."""
+        """Read every row, and return the first error of each field that has one."""
         with command_errors():
             mismatches = self.source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
         return {name: mismatch.message for name, mismatch in mismatches.items()}
@@ -164,10 +181,15 @@ class FileSourcePlan(SourcePlan):
         except CommandError as error:
             if error.code not in ("source-not-configured", "source-failed"):
                 raise
+            remedy = "The node connects as its own user, without your ~/.pgpass or environment."
+            if self.source.local_file is not None:
+                remedy = (
+                    "Keep the file where the node's user can read it, such as in "
+                    f"{self.config.base}. The service cannot see /root or /tmp."
+                )
             raise CommandError(
-                f"the node cannot read the file: {error.message}",
-                f"Copy the file to {self.config.base}, let the node's user read it, and add the "
-                f"copy. Also check that the node at {client.url} runs with {self.config.file}.",
+                f"the node cannot read the source: {error.message}",
+                f"{remedy} Also check that the node at {client.url} runs with {self.config.file}.",
             ) from None
 
 
@@ -179,7 +201,7 @@ def locate_file(file: Path, config: Config) -> str:
 
 def plan_source(
     file: Path, config: Config, given: dict[str, Any], prompter: Prompter, *, show: bool = True
-) -> FileSourcePlan:
+) -> TableSourcePlan:
     """Suggest the settings of a file and preview it, until the user accepts. Nothing is written.
 
     Args:
@@ -228,22 +250,26 @@ def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapp
     return error.choices[effects[prompter.choose("Which is right?", "", effects)]]
 
 
-def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> FileSourcePlan:
+def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> TableSourcePlan:
     with command_errors():
         settings, source, skipped = suggest_settings(given, config.base)
-        draft = infer_draft(source, settings["dataset"], settings.get("columns", {}))
-        if not draft.offer["fields"]:
-            raise ConfigInvalid(
-                "no column can be published:" + "".join(f"\n  {each}" for each in draft.left_out),
-                remedy=_UNREADABLE,
-            )
-        plan = FileSourcePlan(config, settings, draft, source)
+        plan = draft_plan(config, settings, source)
         if show:
-            _print_preview(plan, skipped)
+            print_preview(plan, skipped)
         return plan
 
 
-def _print_preview(plan: FileSourcePlan, skipped: Sequence[str]) -> None:
+def draft_plan(
+    config: Config, settings: dict[str, Any], source: Source, *, password: bytes = b""
+) -> TableSourcePlan:
+    """Draft the dataset of a source. Raises SourceDataError or SourceUnavailable."""
+    draft = infer_draft(source, settings["dataset"], settings.get("columns", {}))
+    if not draft.offer["fields"]:
+        raise SourceDataError("\n  ".join(["no column can be published:", *draft.left_out]))
+    return TableSourcePlan(config, settings, draft, source, password)
+
+
+def print_preview(plan: TableSourcePlan, skipped: Sequence[str] = ()) -> None:
     """Print the settings, and the first rows as consumers would get them, one field per line."""
     drafted = plan.draft.offer["fields"]
     rows = plan.source.read(

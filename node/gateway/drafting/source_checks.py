@@ -1,11 +1,12 @@
 """Compares a table's source with the fields that a steward is about to publish."""
 
+import os
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from contracts.catalogue import QueryRefused, SourceField
 from node.gateway.drafting.datasets import find_spelling_problems, read_sample
-from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
 
 _SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
 
@@ -56,6 +57,10 @@ def examine_source(
 def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:
     if not source.list_sample_queries(fields, 1):
         yield "the fields could not be checked; set sample for the source in node.toml"
+    if source.local_file is not None:
+        path = source.local_file.path.resolve()
+        if os.path.exists(f"{path}-wal") and not os.access(path.parent, os.W_OK):
+            yield f"the node can read {path} only while another program has it open. {WAL_REMEDY}"
     subjects = [field for field in fields if field.is_subject]
     try:
         rows = read_sample(source, fields) if subjects else []

@@ -67,6 +67,12 @@ FIRST_PAGE_ROWS, PAGE_ROWS_MAX = 16, 1_000
 PAGE_BYTES = 1024 * 1024
 """Target size of a page in memory, estimated from the rows of the previous page."""
 
+WAL_REMEDY = (
+    "In WAL mode, even a reader has to create files beside the database. Run PRAGMA "
+    "journal_mode=DELETE in it, or let the node's user write to its directory and add that "
+    "directory to ReadWritePaths= with `systemctl edit concordat`."
+)
+
 
 class SourceUnavailable(Exception):
     """The source is down, too slow, or rejects the login.
@@ -147,6 +153,14 @@ class SourceDataError(Exception):
         super().__init__(text)
         self.public_detail = public_detail
         self.row = row
+
+
+class TableNotFound(SourceDataError):
+    """The database lacks the configured table. `tables` names its tables and views."""
+
+    def __init__(self, text: str, tables: Sequence[str] = ()) -> None:
+        super().__init__(text)
+        self.tables = tables
 
 
 class AmbiguousSourceData(SourceDataError):

@@ -18,15 +18,9 @@ from sqlalchemy.dialects import postgresql
 
 from contracts.catalogue import FieldType, SourceField
 from node.gateway.sources import charsets
-from node.gateway.sources.base import (
-    Column,
-    SourceDataError,
-    not_found_error,
-)
+from node.gateway.sources.base import Column, TableNotFound, not_found_error
 from node.gateway.sources.charsets import Charset
-from node.gateway.sources.coercion import (
-    UnconvertibleText,
-)
+from node.gateway.sources.coercion import UnconvertibleText
 from node.gateway.sources.lookup_keys import KEY_NAME
 
 ColumnKind = Literal[
@@ -150,7 +144,7 @@ def reflect_table(
     """Read a table's schema.
 
     Raises:
-        SourceDataError: The table does not exist.
+        TableNotFound: The table does not exist.
         SQLAlchemyError: The database reported an error.
     """
     with warnings.catch_warnings():
@@ -162,12 +156,14 @@ def reflect_table(
             reflected = inspector.get_columns(name, schema=schema)
             key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
         except exc.NoSuchTableError:
+            if dialect == "mysql" and not (schema or inspector.default_schema_name):
+                raise TableNotFound(f"{source}: the URL must end with a database's name") from None
             known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
             error = not_found_error(source, "table", name, known)
             hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
             if dialect == "mysql":
                 hint += " (the database also hides a table on which the node lacks SELECT)"
-            raise SourceDataError(f"{error}{hint}") from None
+            raise TableNotFound(f"{error}{hint}", sorted(known)) from None
         is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
         kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
         by_column = {column["name"]: _get_charset(dialect, column["type"]) for column in reflected}

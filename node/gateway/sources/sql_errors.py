@@ -6,7 +6,12 @@ from typing import Any
 
 from sqlalchemy import exc
 
-from node.gateway.sources.base import SourceDataError, SourceNotReached, SourceUnavailable
+from node.gateway.sources.base import (
+    WAL_REMEDY,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+)
 from node.gateway.sources.coercion import UnconvertibleText
 from node.gateway.sources.drivers.pool import LOGIN_REJECTED, ConnectionFailed
 from node.outbound.failures import FailureCause
@@ -70,6 +75,7 @@ _REMEDIES = {
         "No reachable host fits `target_session_attrs`. If the primary is lost, promote a standby."
     ),
     "Connection refused": "Nothing accepts connections there. Start the database or correct `url`.",
+    "unable to open database file$": WAL_REMEDY,  # if it is the database itself, its path follows
     "unable to open database": "Check that the file exists, and that the node's user may read it.",
 }
 """Remedies by pattern of a driver's message, in order of precedence. Other errors get none."""
@@ -140,10 +146,7 @@ def _find_statement_error(
     if text.startswith(("no such table", "no such column")):  # SQLite uses one code for these
         return SourceDataError(f"{name}: {text}")
     if sqlite_code in _SQLITE_UNWRITABLE:
-        return SourceDataError(
-            f"{name}: the database is in WAL mode, and the node cannot write to its directory; "
-            "run PRAGMA journal_mode=DELETE in the database, or give the node write access"
-        )
+        return SourceDataError(f"{name}: the database's directory is read-only. {WAL_REMEDY}")
     if "decode" in text and "UTF-8" in text:
         return SourceDataError(f"{name}: a string is not UTF-8")
     if isinstance(code, int) and code >= 1000:  # MariaDB's SQLSTATEs are too coarse

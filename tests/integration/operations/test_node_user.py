@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from support.cluster import Cluster, Department, build_command
-from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node, write_tls_config
+from support.cluster import Department, build_command
+from support.in_process_cluster import bootstrap_single_node, write_tls_config
 from support.node_user import NODE_USER, give_to_node_user, public_directory
 from support.requirements import needs_root
+from support.unprivileged_node import run_unprivileged_node
 from support.write_load import wait_for
 
 from cli.main import main
@@ -33,17 +34,7 @@ OPENAPI = {
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Department]:
-    needs_root()
-    with public_directory() as base:
-        cluster = Cluster(base, {"housing": "Housing Bureau"})
-        try:
-            bootstrap_cluster(cluster)
-            (cluster["housing"].folder / "node.log").touch(0o600)
-            give_to_node_user(base)
-            cluster.start()
-            yield cluster["housing"]
-        finally:
-            cluster.close()
+    yield from run_unprivileged_node()
 
 
 @pytest.fixture
