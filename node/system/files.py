@@ -42,7 +42,10 @@ _REMEDIES = {
     errno.EACCES: _PERMISSION_REMEDY,
     errno.EPERM: _PERMISSION_REMEDY,
     errno.ENOENT: "Check that the path is correct and that its disk is mounted.",
-    errno.EROFS: "The file system is read-only. Remount it read-write, then try again.",
+    errno.EROFS: (
+        "The file system is read-only. Under systemd, add the directory to ReadWritePaths= with "
+        "`systemctl edit concordat`. Otherwise remount it read-write."
+    ),
     errno.EMFILE: (
         "Raise the node's open file limit, for example with LimitNOFILE=16384 in its systemd unit."
     ),

@@ -39,6 +39,14 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert "PrivateTemp" in verify_unit(unit)
 
 
+def test_exposure_is_low() -> None:
+    """systemd rates a unit from 0 to 10. The threshold is in tenths."""
+    needs_tool("systemd-analyze")
+    command = ["systemd-analyze", "security", "--offline=true", "--threshold=15", str(UNIT)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_reload_during_startup_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:
     """By default, systemd treats termination by SIGHUP as a clean exit."""
     assert "\nRestartForceExitStatus=SIGHUP\n" in UNIT.read_text(encoding="utf-8")

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from os import environ
 from pathlib import Path
 
+from support.paths import PROJECT
 from support.requirements import needs_file, needs_root, needs_tool
 from support.write_load import wait_for
 
@@ -165,6 +166,13 @@ class Machine:
             self._process.kill()
             self._process.wait()
             self._process = None
+
+
+def build_package(folder: Path) -> Path:
+    """Build the package on the host, which runs the same release as the target machine."""
+    subprocess.run([PROJECT / "docker" / "deb", folder], check=True)
+    [package] = folder.glob("concordat_*.deb")
+    return package
 
 
 def create_image(directory: Path) -> None:

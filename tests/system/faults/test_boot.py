@@ -2,25 +2,16 @@
 
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.paths import PROJECT
 
-from system.faults.machines import Site, temporary_site
+from system.faults.machines import Site, build_package, temporary_site
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended, pytest.mark.timeout(900)]
 
 STATE = "/var/lib/concordat"
-
-
-def build_package(folder: Path) -> Path:
-    """Build the package on the host, which runs the same release as the target machine."""
-    subprocess.run([PROJECT / "docker" / "deb", folder], check=True)
-    [package] = folder.glob("concordat_*.deb")
-    return package
 
 
 @pytest.fixture
