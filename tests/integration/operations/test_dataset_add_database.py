@@ -92,10 +92,15 @@ def add(node: Department, *arguments: object, typed: str = "") -> str:
 
 def refuse(node: Department, *arguments: object, typed: str = "") -> str:
     """Return the output of a command that must fail and change nothing."""
-    before = (node.folder / "node.toml").read_text(), set(node.folder.iterdir())
+
+    def read_files() -> dict[Path, bytes]:
+        paths = [*node.folder.glob("*node.toml*"), *node.folder.glob("*password*")]
+        return {path: path.read_bytes() for path in paths}
+
+    before = read_files()
     done = run(node, *arguments, typed=typed)
     assert done.exit_code != 0, done.output
-    assert ((node.folder / "node.toml").read_text(), set(node.folder.iterdir())) == before
+    assert read_files() == before
     return done.output
 
 
