@@ -3,7 +3,8 @@
 #   1. The Debian packages that the tests need.
 #   2. In the user's cache, where all checkouts share them: Keycloak, OpenAPI Generator, Tessera's
 #      fsck, MySQL, Helm and a Kubernetes control plane.
-#   3. In .venv, from this checkout's lock files: API tools, API servers and Firebird's driver.
+#   3. In .venv, from this checkout's lock files: API tools, API servers, Firebird's driver and, for
+#      root, the isolated machine that runs Docker Engine and a kubelet.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -115,6 +116,8 @@ build_firebird() {
     pip_install "$venv" --no-deps --target "$directory" -r "$requirements"
 }
 
+build_machine() { bash scripts/build_test_machine.sh "$1"; }
+
 # install_in_venv NAME BUILDER FILE...: unless .venv/NAME is newer than .venv and every FILE, call
 # BUILDER with that directory and the files. It builds in place, because environments cannot move.
 install_in_venv() {
@@ -139,3 +142,7 @@ install_in_venv api-tools build_api_tools \
     tests/conformance/tools/generated/{requirements.txt,package.json,npm-shrinkwrap.json}
 install_in_venv real-servers build_real_servers tests/conformance/differential/requirements.txt
 install_in_venv firebird build_firebird tests/conformance/differential/sources/requirements.txt
+if [ "$(id -u)" = 0 ] && type mmdebstrap >/dev/null 2>&1; then
+    install_in_venv machine build_machine \
+        scripts/build_test_machine.sh docker/{build,requirements}.lock
+fi

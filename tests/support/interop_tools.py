@@ -16,6 +16,9 @@ REAL_SERVERS = Path(sys.prefix) / "real-servers" / "bin"
 FIREBIRD_PACKAGES = Path(sys.prefix) / "firebird"
 """The packages of `tests/conformance/differential/sources/requirements.txt`."""
 
+MACHINE = Path(sys.prefix) / "machine"
+"""The files of the isolated machine, as listed in `scripts/build_test_machine.sh`."""
+
 # The versions are those of scripts/install_interop_tools.sh.
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "concordat"
 KEYCLOAK = _CACHE / "keycloak-26.4.0"
