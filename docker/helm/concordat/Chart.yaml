@@ -1,6 +1,6 @@
 apiVersion: v2
 name: concordat
-description: One department's node of a Concordat data-sharing ledger (experimental)
+description: One department's node of a Concordat data-sharing ledger
 type: application
 # The scripts in files/ import the node's modules, so a chart works with the image of its version.
 version: 0.4.0-dev.0

@@ -50,7 +50,9 @@ peerService:
 service:
   type: ClusterIP
   port: 8400
-  annotations: {}
+  annotations:
+    # Otherwise Traefik bypasses the Service, and answers 404 while the pod is not ready.
+    traefik.ingress.kubernetes.io/service.nativelb: "true"
   loadBalancerSourceRanges: []
   # There is no other pod to route to, and a node without a quorum still serves reads and explains
   # the outage. With false, the Service has no endpoint while GET /readyz fails.
@@ -62,29 +64,23 @@ ingress:
   host: ""
   path: / # or a sub-path, such as /housing
   tlsSecret: "" # empty: the controller's default certificate
-  # These are for ingress-nginx. Configure any other controller to the same effect.
+  # These are for Traefik. The guide lists what every controller has to do.
   annotations:
-    # Event streams must not be delayed, and personal data must not reach the controller's disk.
-    nginx.ingress.kubernetes.io/proxy-buffering: "off"
-    nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
-    # The node limits each body itself, and streams of reports have no limit.
-    nginx.ingress.kubernetes.io/proxy-body-size: "0"
-    # A request may wait for up to 600 s.
-    nginx.ingress.kubernetes.io/proxy-read-timeout: "660"
-    # A PUT or DELETE to a service must not be repeated if its response is lost.
-    nginx.ingress.kubernetes.io/proxy-next-upstream: "off"
-    # Sign-in responses carry large cookies.
-    nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
+    traefik.ingress.kubernetes.io/router.tls: "true" # never serve plain HTTP
     # URLs can contain personal identifiers.
-    nginx.ingress.kubernetes.io/enable-access-log: "false"
+    traefik.ingress.kubernetes.io/router.observability.accesslogs: "false"
+    traefik.ingress.kubernetes.io/router.observability.tracing: "false"
 
-# A CronJob that has the node's container write a backup to a second volume.
+# The department's other releases in this namespace. Set it in one release, which then has a
+# disruption budget that lets only one of the nodes be evicted at a time.
+siblings: []
+
+# A second container, which writes a daily backup to a second volume.
 backup:
   enabled: true
-  schedule: 30 2 * * *
-  timeZone: Etc/UTC
-  timeoutSeconds: 3600
-  image: registry.k8s.io/kubectl:v1.34.3 # within one minor version of the cluster
+  hourUtc: 2
+  resources:
+    requests: {cpu: 10m, memory: 128Mi}
   persistence:
     size: 20Gi # at least twice the vault
     storageClass: ""
@@ -94,9 +90,10 @@ backup:
 # Time allowed for exchanges in progress to finish before the node is stopped.
 drainTimeoutSeconds: 60
 
+# A busy node needs a whole core: see docs/guides/capacity-planning.md.
 resources:
   requests:
-    cpu: "2"
+    cpu: 250m
     memory: 2Gi
 
 # The image's user. Set each to null on a platform that assigns them, such as OpenShift.

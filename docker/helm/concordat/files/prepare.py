@@ -13,6 +13,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+if __name__ == "__main__":  # before the slow imports: process 1 ignores SIGTERM by default
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+
 import tomlkit
 
 from ledger.errors import LedgerError
@@ -48,7 +51,7 @@ def prepare() -> None:
     if not CONFIG.exists():
         raise ConfigInvalid(
             "this volume has no node yet",
-            remedy="Run `concordat-node init` or `concordat-node restore` in this container.",
+            remedy="Run `concordat-node found`, `init` or `restore` in this container.",
         )
     settings = SETTINGS.read_bytes()
     try:
@@ -66,7 +69,6 @@ def prepare() -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # process 1 ignores it by default
     if "--paused" in sys.argv:
         sys.stderr.write("waiting: the value `paused` is true\n")
     else:

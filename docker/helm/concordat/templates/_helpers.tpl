@@ -32,46 +32,18 @@ app.kubernetes.io/component: node
 {{- toPrettyJson $settings }}
 {{- end }}
 
-{{/* With concordat.containerSecurity, this meets the `restricted` Pod Security Standard. */}}
-{{- define "concordat.podSettings" -}}
-enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  seccompProfile:
-    type: RuntimeDefault
-  fsGroupChangePolicy: OnRootMismatch
-  {{- range $name, $value := .Values.podSecurityContext }}
-  {{ $name }}: {{ toJson $value }}
-  {{- end }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ quote . }}
-  {{- end }}
-{{- end }}
-{{- range $name := list "priorityClassName" "nodeSelector" "tolerations" }}
-{{- with get $.Values $name }}
-{{ $name }}: {{ toJson . }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "concordat.containerSecurity" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities:
-    drop: [ALL]
-{{- end }}
-
-{{/* What the setup and node containers share, so that a command works the same in both. */}}
+{{/* What the containers share, so that a command works the same in each. */}}
 {{- define "concordat.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 workingDir: /var/lib/concordat
 terminationMessagePolicy: FallbackToLogsOnError
-{{ include "concordat.containerSecurity" . }}
-{{- range $name := list "env" "envFrom" "resources" }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- range $name := list "env" "envFrom" }}
 {{- with get $.Values $name }}
 {{ $name }}: {{- toYaml . | nindent 2 }}
 {{- end }}

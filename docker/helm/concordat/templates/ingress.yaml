@@ -2,14 +2,13 @@
 {{- if not .Values.config.http.trusted_proxies }}
 {{- fail "Set config.http.trusted_proxies to the network of the ingress controller's pods. Otherwise the node ignores their X-Forwarded-* headers." }}
 {{- end }}
-{{- $backend := dict "nginx.ingress.kubernetes.io/backend-protocol" (include "concordat.scheme" .) }}
 {{- $host := required "Set ingress.host to the node's public host name." .Values.ingress.host }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: {{ .Release.Name | quote }}
   labels: {{- include "concordat.labels" . | nindent 4 }}
-  annotations: {{- mergeOverwrite $backend (.Values.ingress.annotations | default dict) | toYaml | nindent 4 }}
+  annotations: {{ toJson .Values.ingress.annotations }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ quote . }}
@@ -29,5 +28,5 @@ spec:
               service:
                 name: {{ .Release.Name }}-http
                 port:
-                  name: http
+                  number: {{ .Values.service.port }}
 {{- end }}

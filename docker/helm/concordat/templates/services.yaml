@@ -19,7 +19,8 @@ spec:
     {{- include "concordat.selector" $ | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-0
   ports:
-    - name: {{ $port }}
+    # Traefik uses TLS for a port that is named https.
+    - name: {{ eq $port "http" | ternary (include "concordat.scheme" $ | lower) $port }}
       port: {{ $service.port }}
       targetPort: {{ $port }}
       {{- with $service.nodePort }}

@@ -22,12 +22,28 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      {{- include "concordat.podSettings" . | nindent 6 }}
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile:
+          type: RuntimeDefault
+        fsGroupChangePolicy: OnRootMismatch
+        {{- range $name, $value := .Values.podSecurityContext }}
+        {{ $name }}: {{ toJson $value }}
+        {{- end }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      {{- range $name := list "priorityClassName" "nodeSelector" "tolerations" "affinity" }}
+      {{- with get $.Values $name }}
+      {{ $name }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 30 }}
-      {{- with .Values.affinity }}
-      affinity: {{- toYaml . | nindent 8 }}
-      {{- end }}
       initContainers:
         - name: setup
           command:
@@ -37,10 +53,12 @@ spec:
             - --paused
             {{- end }}
           {{- include "concordat.container" . | nindent 10 }}
+          resources: {{ toJson .Values.resources }}
       containers:
         - name: node
           command: [concordat-node, run, --log-level, {{ .Values.logLevel }}]
           {{- include "concordat.container" . | nindent 10 }}
+          resources: {{ toJson .Values.resources }}
           ports:
             - name: peer
               containerPort: {{ include "concordat.port" .Values.config.rpc.listen }}
@@ -67,6 +85,19 @@ spec:
             preStop:
               exec:
                 command: [concordat-node, maintenance, "on", --timeout-seconds, "{{ int .Values.drainTimeoutSeconds }}"]
+        {{- if .Values.backup.enabled }}
+        - name: backup
+          command: [python3, /run/concordat/chart/backup.py]
+          args: [/var/lib/backups, "{{ int .Values.backup.hourUtc }}", /tmp/backup-errors]
+          {{- include "concordat.container" . | nindent 10 }}
+          resources: {{ toJson .Values.backup.resources }}
+          # Reports a failed backup as a warning event, and never restarts the container.
+          livenessProbe:
+            exec:
+              command: [sh, -c, "! grep -s . /tmp/backup-errors"]
+            timeoutSeconds: 10
+            failureThreshold: 2147483647
+        {{- end }}
       volumes:
         # Not a volumeClaimTemplate: a pod added by scaling up gets no volume of its own.
         - name: data
