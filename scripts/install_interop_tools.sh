@@ -2,7 +2,7 @@
 # Install the tools for `make test-interop`, unless they are up to date. Needs `make setup`.
 #   1. The Debian packages that the tests need.
 #   2. In the user's cache, where all checkouts share them: Keycloak, OpenAPI Generator, Tessera's
-#      fsck, MySQL, Helm and a Kubernetes control plane.
+#      fsck and MySQL.
 #   3. In .venv, from this checkout's lock files: API tools, API servers, Firebird's driver and, for
 #      root, the isolated machine that runs Docker Engine and a kubelet.
 set -euo pipefail
@@ -12,10 +12,7 @@ keycloak_version=26.4.0  # also in tests/support/interop_tools.py
 generator_version=7.16.0 # likewise
 tessera_version=1.0.4    # likewise
 go_version=1.26.8
-kubernetes_version=1.34.3 # also in tests/support/interop_tools.py
-mysql_version=9.6.0       # likewise
-helm_version=4.2.0
-etcd_version=3.4.16
+mysql_version=9.6.0 # also in tests/support/interop_tools.py
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
 venv="$PWD/.venv"
 
@@ -65,15 +62,6 @@ build_tessera() {
         PATH="$GOROOT/bin:$PATH"
     fi
     GOBIN="$PWD/$1" go install "github.com/transparency-dev/tessera/cmd/fsck@v$tessera_version"
-}
-
-# The programs are copied out of the environment, because the rest of it is not needed.
-build_kubernetes() {
-    micromamba create --quiet --yes --prefix "$PWD/environment" --override-channels -c conda-forge \
-        "kubernetes-server=$kubernetes_version" "kubernetes-client=$kubernetes_version" \
-        "kubernetes-helm=$helm_version" "etcd=$etcd_version"
-    mkdir -p "$1/bin"
-    cp environment/bin/{etcd,helm,kubectl,kube-apiserver,kube-controller-manager} "$1/bin"
 }
 
 build_mysql() {
@@ -136,7 +124,6 @@ install_in_venv() {
 install_tool "keycloak-$keycloak_version" build_keycloak
 install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
-install_tool "kubernetes-$kubernetes_version" build_kubernetes
 install_tool "mysql-$mysql_version" build_mysql
 install_in_venv api-tools build_api_tools \
     tests/conformance/tools/generated/{requirements.txt,package.json,npm-shrinkwrap.json}

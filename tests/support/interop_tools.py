@@ -28,9 +28,6 @@ OPENAPI_GENERATOR = _CACHE / "openapi-generator-7.16.0"
 TESSERA = _CACHE / "tessera-1.0.4"
 """The directory with Tessera's `fsck`."""
 
-KUBERNETES = _CACHE / "kubernetes-1.34.3"
-"""Its `bin` has Helm, kubectl, etcd, the API server and the controller manager."""
-
 MYSQL = _CACHE / "mysql-9.6.0"
 """Its `bin` has the MySQL server."""
 

@@ -1,31 +1,25 @@
-"""The Helm chart and docs/guides/kubernetes.md, against a real control plane without a kubelet."""
+"""The Helm chart in real pods, set up with the commands of docs/guides/kubernetes.md."""
 
 import json
 import re
-import shlex
-import shutil
-import signal
-import tomllib
+import threading
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import httpx2
 import pytest
-import yaml
-from support.cluster import build_command
-from support.in_process_cluster import bootstrap_single_node
-from support.kubernetes import TIMEOUT_S, LocalPod, Shell, control_plane, running, wait_for
-from support.paths import PROJECT
-from support.ports import free_ports
-from support.requirements import needs_root, needs_tool
+from support.helm_consortium import CHART, HelmConsortium
+from support.kubernetes import KUBECONFIG, TIMEOUT_S, KubernetesCluster
+from support.machine import ADDRESS, running_machine
 from support.runbook_commands import code_blocks, page_section
+from support.services import RegistryService, Reply, registry_service
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(1800)]
 
-CHART = PROJECT / "docker" / "helm" / "concordat"
 PROXIES = {"http": {"trusted_proxies": "10.0.0.0/8"}}
+UPGRADE = page_section("Change the configuration", guide="kubernetes.md")
 
 VALUE_SETS: dict[str, dict[str, Any]] = {
     "defaults": {},
@@ -42,6 +36,7 @@ VALUE_SETS: dict[str, dict[str, Any]] = {
             "rpc": {"listen": "[::]:7401"},
             "http": PROXIES["http"] | {"tls_certificate": "tls.crt", "tls_key": "tls.key"},
         },
+        "siblings": ["other"],
         "secrets": ["tls", "db.example"],
         "env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}],
         "envFrom": [{"secretRef": {"name": "a"}}],
@@ -61,267 +56,318 @@ VALUE_SETS: dict[str, dict[str, Any]] = {
 
 
 @pytest.fixture(scope="module")
-def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
-    needs_tool("openssl")
-    shell = Shell(tmp_path_factory.mktemp("kubernetes"))
-    (shell.directory / "docker").symlink_to(PROJECT / "docker")
-    with control_plane(shell):
-        yield shell
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubernetesCluster]:
+    with running_machine(tmp_path_factory.mktemp("kubernetes")) as machine:
+        cluster = KubernetesCluster(machine)
+        cluster.start()
+        cluster.run("ln -s /src/docker docker")
+        start_traefik(cluster)
+        with machine.network():
+            yield cluster
 
 
-def test_chart_has_the_version_of_the_package() -> None:
-    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
-    assert chart["appVersion"] == project["version"]
-    assert chart["version"] == project["version"].replace(".dev", "-dev.")
+def start_traefik(cluster: KubernetesCluster) -> None:
+    ingress_class = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "IngressClass",
+        "metadata": {"name": "traefik"},
+        "spec": {"controller": "traefik.io/ingress-controller"},
+    }
+    cluster.run("kubectl create -f -", json.dumps(ingress_class))
+    (options,) = code_blocks("Configure the Ingress", "text", guide="kubernetes.md")
+    cluster.machine.start(
+        "traefik",
+        f"KUBECONFIG={KUBECONFIG} exec traefik --accessLog --entryPoints.web.address=:80 "
+        f"--entryPoints.websecure.address=:443 {' '.join(options.split())} "
+        "--providers.kubernetesIngress.allowExternalNameServices",
+    )
 
 
-@pytest.mark.parametrize(
-    ("values", "error"),
-    [
-        ({"replicas": 2}, "replicas"),
-        ({"persistence": {"accessMode": "ReadWriteMany"}}, "accessMode"),
-        ({"podSecurityContext": {"runAsUser": 0}}, "runAsUser"),
-        ({"config": {"http": {"listen": "8400"}}}, "listen"),
-        ({"ingress": {"enabled": True, "host": "a.example"}}, "trusted_proxies"),
-        ({"ingress": {"enabled": True}, "config": PROXIES}, "ingress.host"),
-    ],
-)
-def test_unsafe_values_are_refused(values: dict[str, Any], error: str, tmp_path: Path) -> None:
-    done = Shell(tmp_path).attempt(f"helm template node {CHART} --values -", json.dumps(values))
-    assert done.returncode != 0 and error in done.stderr
+def connect_to_ingress(host: str) -> httpx2.Client:
+    return httpx2.Client(
+        base_url=f"https://{ADDRESS}",
+        headers={"Host": host},
+        verify=False,
+        trust_env=False,
+        timeout=TIMEOUT_S,
+    )
 
 
 @pytest.mark.parametrize("name", VALUE_SETS)
-def test_pod_is_admitted_as_restricted_and_peers_reach_it_unready(name: str, shell: Shell) -> None:
+def test_pod_is_admitted_as_restricted_and_peers_reach_it_unready(
+    name: str, cluster: KubernetesCluster
+) -> None:
     values, scope = json.dumps(VALUE_SETS[name]), f"--namespace {name}"
-    shell.run(f"helm lint --strict {CHART} --values -", values)
-    shell.run(f"kubectl create namespace {name}")
-    shell.run(f"kubectl label namespace {name} pod-security.kubernetes.io/enforce=restricted")
-    manifests = shell.run(f"helm template node {CHART} {scope} --values -", values)
-    shell.run(f"kubectl apply {scope} --validate=strict --warnings-as-errors -f -", manifests)
-    assert not shell.get(f"pod node-0 {scope}")["spec"]["enableServiceLinks"]
-    refused = shell.attempt(f"kubectl run unrestricted --image none {scope}")
-    assert "violates PodSecurity" in refused.stderr
+    cluster.run(f"helm lint --strict {CHART} --values -", values)
+    cluster.run(f"kubectl create namespace {name}")
+    cluster.run(f"kubectl label namespace {name} pod-security.kubernetes.io/enforce=restricted")
+    manifests = cluster.run(f"helm template node {CHART} {scope} --values -", values)
+    cluster.run(f"kubectl apply {scope} --validate=strict --warnings-as-errors -f -", manifests)
+    assert not cluster.get(f"pod node-0 {scope}")["spec"]["enableServiceLinks"]
+    refused = cluster.run_failing(f"kubectl run unrestricted --image none {scope}")
+    assert "violates PodSecurity" in refused
 
+    # The pod has no volume, so it never starts.
     status = json.dumps({"status": {"podIP": "10.1.0.1", "podIPs": [{"ip": "10.1.0.1"}]}})
-    shell.run(f"kubectl patch pod node-0 {scope} --subresource status --patch '{status}'")
+    cluster.run(f"kubectl patch pod node-0 {scope} --subresource status --patch '{status}'")
     query = f"endpointslices {scope} --selector kubernetes.io/service-name=node-peer"
-    wait_for(lambda: any(each["endpoints"] for each in shell.get(query)["items"]), "an endpoint")
-    (endpoints,) = shell.get(query)["items"]
+    cluster.wait_for(
+        lambda: any(each["endpoints"] for each in cluster.get(query)["items"]), "an endpoint"
+    )
+    (endpoints,) = cluster.get(query)["items"]
     conditions = endpoints["endpoints"][0]["conditions"]
     assert conditions["ready"] and not conditions["serving"]
     assert endpoints["ports"][0]["port"] == (7401 if name == "full" else 7400)
+    cluster.run(f"kubectl delete {scope} --wait=false -f -", manifests)
 
 
-def test_backup_covers_hosted_departments_despite_a_broken_one(tmp_path: Path) -> None:
-    shell = Shell(bootstrap_single_node(tmp_path))
-    shell.run(
-        "concordat-node enrol own --join genesis.json --department parks --title Parks && "
-        "concordat-node host own/parks.enrolment.json hosted/parks && mkdir out && "
-        "cat >> node.toml",
-        '\n[hosted_departments]\nlost = "hosted/lost"\nparks = "hosted/parks"\n',
+# The chart's Ingress, with a recording server in place of the node.
+
+
+@pytest.fixture(scope="module")
+def backend(cluster: KubernetesCluster) -> Iterator[RegistryService]:
+    with registry_service() as backend:
+        port = backend.server_port
+        values = {
+            "config": PROXIES,
+            "service": {"port": port},
+            "ingress": {"enabled": True, "className": "traefik", "host": "stub.example"},
+        }
+        cluster.run(
+            f"""kubectl create service externalname stub-http --external-name localhost --tcp {port}
+            helm template stub {CHART} -s templates/ingress.yaml -f - | kubectl create -f -""",
+            json.dumps(values),
+        )
+        cluster.wait_for_success(f"curl -kf -H 'Host: stub.example' https://{ADDRESS}/api/persons")
+        yield backend
+
+
+@pytest.fixture
+def ingress(backend: RegistryService) -> Iterator[httpx2.Client]:
+    backend.received.clear()
+    backend.respond = lambda _: Reply()
+    with connect_to_ingress("stub.example") as client:
+        yield client
+
+
+def test_ingress_requires_tls_and_logs_no_url(
+    cluster: KubernetesCluster, backend: RegistryService, ingress: httpx2.Client
+) -> None:
+    target = "/v1/services/a/b/SYN-0007%2F1?case=private"
+    assert ingress.get(target).status_code == 200
+    assert ingress.get(f"http://{ADDRESS}/plain").status_code == 404
+    assert [request.target for request in backend.received] == [target]
+    assert "SYN-0007" not in cluster.wait_for_success("cat traefik.log", containing="/plain")
+
+
+@pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
+def test_ingress_does_not_repeat_a_request(
+    method: str, backend: RegistryService, ingress: httpx2.Client
+) -> None:
+    ingress.get("/first")  # would leave a connection in the pool
+    backend.respond = lambda _: None
+    assert ingress.request(method, "/lost").status_code == 502
+    assert [request.target for request in backend.received] == ["/first", "/lost"]
+
+
+def test_ingress_passes_large_bodies_and_cookies(
+    backend: RegistryService, ingress: httpx2.Client
+) -> None:
+    cookie, body = "session=" + "x" * 15_000, bytes(32 * 2**20)
+    backend.respond = lambda request: Reply(request.body, headers={"Set-Cookie": cookie})
+    response = ingress.post("/", content=body)
+    assert len(response.content) == len(body) and response.headers["Set-Cookie"] == cookie
+
+
+def test_ingress_waits_for_slow_uploads_and_responses(
+    backend: RegistryService, ingress: httpx2.Client
+) -> None:
+    uploaded = threading.Event()
+
+    def upload() -> Iterator[bytes]:
+        yield b"a"
+        time.sleep(63)  # Traefik's default limit is 60 s
+        uploaded.set()
+        yield b"b"
+
+    backend.respond = lambda request: Reply(request.body) if uploaded.wait(TIMEOUT_S) else None
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(ingress.get, "/")
+        assert ingress.post("/", content=upload(), headers={"Content-Length": "2"}).text == "ab"
+        assert waiting.result().status_code == 200
+
+
+# Three departments. Each test leaves their nodes ready.
+
+
+@pytest.fixture(scope="module")
+def city(cluster: KubernetesCluster) -> HelmConsortium:
+    city = HelmConsortium(cluster)
+    city.install()
+    city.found()
+    city.share_dataset()
+    return city
+
+
+def test_lookup_between_pods(city: HelmConsortium) -> None:
+    assert city.look_up() is None
+
+
+def test_pod_has_no_api_token_and_logs_no_secret(city: HelmConsortium) -> None:
+    for container in ("node", "backup"):
+        city.housing.exec("test ! -e /var/run/secrets/kubernetes.io", container=container)
+    log = city.cluster.run("kubectl logs concordat-0 --all-containers")
+    assert "a password" not in log and city.recovery_key not in log
+
+
+def test_single_node_does_not_block_a_drain(city: HelmConsortium) -> None:
+    city.cluster.run(
+        "kubectl drain machine --dry-run=server --delete-emptydir-data --timeout 60s "
+        "--pod-selector app.kubernetes.io/instance=health"
     )
-    done = shell.attempt(f"python3 {CHART}/files/backup.py out")
-    assert done.returncode == 1 and "hosted/lost/node.toml" in done.stderr
-    assert shell.run("ls out").split() == ["housing.backup", "parks.backup"]
 
 
-class Operator:
-    """Follows the guide. `kubectl exec` runs in a `LocalPod`, and everything else for real."""
-
-    def __init__(self, shell: Shell, stack: ExitStack) -> None:
-        self.shell, self.stack = shell, stack
-        self.peer_port, self.http_port, self.other_peer_port, self.other_http_port = free_ports(4)
-        (text,) = code_blocks("Install the chart", "yaml", guide="kubernetes.md")
-        self.values = yaml.safe_load(text.replace("db.housing.example", "127.0.0.1:1"))
-        self.values["config"]["rpc"] = {"listen": f"127.0.0.1:{self.peer_port}"}
-        self.values["config"]["http"]["listen"] = f"127.0.0.1:{self.http_port}"
-        self.values["config"]["limits"] = {"spool_bytes_max": 2**33}
-        self.values["config"]["console"] = {"client_secret_file": "env:CLIENT_SECRET"}
-        self.values["env"] = [{"name": "CLIENT_SECRET", "value": "a client secret"}]
-        self.volume = shell.directory / "volumes" / "concordat-data"
-        self.log = shell.directory / "container.log"
-        self.http = stack.enter_context(httpx2.Client(trust_env=False))
-        self.pod: Any = None
-
-    def follow(self, lines: list[str], text: str = "") -> str:
-        """Run lines of the guide with the current values, and return their output."""
-        (self.shell.directory / "housing.yaml").write_text(yaml.safe_dump(self.values))
-        output = ""
-        for line in lines:
-            line = line.replace("housing.example:7400", f"127.0.0.1:{self.peer_port}")
-            if match := re.fullmatch(r"kubectl exec (-it? )?concordat-0 (-c \w+ )?-- (.+)", line):
-                container = match[2].split()[1] if match[2] else "node"
-                line = f"{shlex.join(self.pod.build_command(container, 'env'))} {match[3]}"
-                line = line if match[1] else f"{line} < /dev/null"
-            output += self.shell.run(line, text)
-        return output
-
-    def wait_for_new_pod(self) -> None:
-        old = self.pod and self.pod.uid
-        wait_for(lambda: self.shell.get("pod concordat-0")["metadata"]["uid"] != old, "a new pod")
-        self.pod = LocalPod(self.shell, self.shell.get("pod concordat-0"))
-
-    def expect_setup_to_wait(self, reason: str) -> None:
-        with running(self.pod.build_command("setup"), self.log) as setup:
-            wait_for(lambda: "waiting" in self.log.read_text() or setup.poll() is not None, reason)
-            assert reason in self.log.read_text() and setup.poll() is None, self.log.read_text()
-            setup.terminate()
-            assert setup.wait(TIMEOUT_S) == 1
-
-    def run_setup(self) -> dict[str, Any]:
-        """Run the init container to its end, and return the resulting configuration."""
-        with running(self.pod.build_command("setup"), self.log) as setup:
-            wait_for(lambda: "waiting" in self.log.read_text() or setup.poll() is not None, "setup")
-            assert setup.poll() == 0, self.log.read_text()
-        return tomllib.loads((self.volume / "node.toml").read_text())
-
-    def probe(self, name: str, *, path: str = "") -> bool:
-        container = self.pod.containers["node"]
-        probe = container[f"{name}Probe"]
-        if "exec" in probe:
-            return self.pod.exec("node", *probe["exec"]["command"]).returncode == 0
-        request = probe["httpGet"]
-        port = {each["name"]: each["containerPort"] for each in container["ports"]}[request["port"]]
-        url = f"{request['scheme']}://127.0.0.1:{port}{path or request['path']}"
-        try:
-            return self.http.get(url).status_code == 200
-        except httpx2.HTTPError:
-            return False
-
-
-@pytest.mark.timeout(900)
-def test_guide_from_an_empty_namespace_to_a_restored_node(shell: Shell) -> None:
-    needs_root()
-    needs_tool("unshare", "setpriv")
-    with ExitStack() as stack:
-        operator = Operator(shell, stack)
-        recovery_key = install_and_found(operator)
-        change_configuration(operator)
-        run_node(operator)
-    operator.follow(page_section("Stop the node for recovery", guide="kubernetes.md"))
-    operator.wait_for_new_pod()
-    operator.expect_setup_to_wait("paused")
-
-    shutil.rmtree(shell.directory / "volumes")
-    operator.follow(page_section("Change the configuration", guide="kubernetes.md"))
-    operator.wait_for_new_pod()
-    operator.expect_setup_to_wait("no node yet")
-    restore = page_section("Restore a lost volume", guide="kubernetes.md")
-    assert "propose replace-node housing" in operator.follow(restore, recovery_key)
-    assert "by-command" in operator.run_setup()["sources"]
-
-    shell.run("helm uninstall concordat")
-    claims = shell.get("persistentvolumeclaims")["items"]
-    assert [claim["metadata"].get("deletionTimestamp") for claim in claims] == [None, None]
-
-
-def install_and_found(operator: Operator) -> str:
-    """Found a consortium with a second department outside the cluster. Return the recovery key."""
-    shell = operator.shell
-    (shell.directory / "residents.password").write_text("a password")
-    operator.follow(page_section("Install the chart", guide="kubernetes.md"))
-    operator.wait_for_new_pod()
-    operator.expect_setup_to_wait("no node yet")
-    shown = operator.follow(page_section("Create the keys", guide="kubernetes.md"))
-    shell.run(
-        f"concordat-node init health --department health --title Health --rpc-address "
-        f"127.0.0.1:{operator.other_peer_port} --http-listen 127.0.0.1:{operator.other_http_port}"
+def test_node_streams_through_the_ingress(city: HelmConsortium) -> None:
+    with connect_to_ingress("data.housing.example") as client:
+        catalogue = client.get("/catalogue", headers={"X-Forwarded-Host": "forged.example"})
+        assert "https://data.housing.example/v1/openapi.json" in catalogue.text
+        token = {"Authorization": f"Bearer {city.housing.get_token('steward')}"}
+        with client.stream("GET", "/v1/events?after_height=0", headers=token) as events:
+            assert any(city.grant_id in line for line in events.iter_lines())
+    # The node refuses an endless upload, so nothing has buffered it.
+    response = city.cluster.run(
+        "curl -k --max-time 60 --limit-rate 100k -H 'Host: data.housing.example' -H Expect: "
+        f"-X POST --upload-file - https://{ADDRESS}/v1/reports < /dev/zero"
     )
-    assembled = shell.run("concordat consortium assemble {.,health}/*.enrolment.json --title City")
-    (fingerprint,) = re.findall(r"^fingerprint:? +(.+)$", assembled, re.M)
-    operator.follow(page_section("Sign the genesis file", guide="kubernetes.md"), fingerprint)
-    operator.expect_setup_to_wait("not signed by")
-    shell.run(
-        "concordat consortium sign genesis.json --keys health/keys --department health", fingerprint
-    )
-    shell.run("concordat consortium merge *.genesis.json && cp genesis.json health")
-    operator.follow(page_section("Start the node", guide="kubernetes.md"))
-    operator.wait_for_new_pod()
-    config = operator.run_setup()
-    assert config["console"]["public_url"] == "https://data.housing.example"
-    assert config["limits"] == {"spool_bytes_max": 2**33}
-    assert config["sources"] == operator.values["config"]["sources"]
-    checked = operator.pod.exec("setup", "concordat-node", "check").stdout
-    assert re.search(r"^ok +configuration", checked, re.M) and "read by others" not in checked
-    return re.findall(r"^recovery key: (.+)$", shown, re.M)[0]
+    assert json.loads(response)["status"] == 401
 
 
-def change_configuration(operator: Operator) -> None:
-    """Values are applied and withdrawn, a command's edit stays, and invalid ones change nothing."""
-    upgrade = page_section("Change the configuration", guide="kubernetes.md")
-    file, config = operator.volume / "node.toml", operator.values["config"]
-    (operator.volume / "rows.csv").write_text("id\n1\n")
-    edit = (
-        "import pathlib, node.gateway.drafting.config_editor as editor; "
-        "editor.add_source(pathlib.Path("
-        "'node.toml'), 'by-command', {'kind': 'csv', 'dataset': 'rows', 'path': 'rows.csv'})"
-    )
-    assert operator.pod.exec("node", "python3", "-c", edit).returncode == 0
-    before = file.read_text()
+def test_unready_node_is_alive_and_reachable(city: HelmConsortium) -> None:
+    city.housing.exec("concordat-node maintenance on")
+    city.cluster.wait_for_success("kubectl wait pod/concordat-0 --for condition=Ready=false")
+    city.housing.exec(city.housing.get_liveness_command())
+    time.sleep(3)  # Traefik applies changes every 2 s
+    with connect_to_ingress("data.housing.example") as client:
+        status = client.get("/healthz").status_code
+    city.housing.exec("concordat-node maintenance off")
+    city.housing.wait_until_ready()
+    assert status == 200
+
+
+def test_frozen_node_fails_its_liveness_probe(city: HelmConsortium) -> None:
+    _, node = city.parks.get_pod()["status"]["containerStatuses"]
+    container = node["containerID"].removeprefix("containerd://")
+    city.cluster.run(f"ctr -n k8s.io tasks kill --signal SIGSTOP {container}")
+    error = city.cluster.run_failing(city.parks.build_exec(city.parks.get_liveness_command()))
+    city.cluster.run(f"ctr -n k8s.io tasks kill --signal SIGCONT {container}")
+    city.parks.wait_until_ready()
+    assert "does not answer" in error
+
+
+def test_keys_cannot_run_twice(city: HelmConsortium) -> None:
+    city.cluster.run("kubectl scale statefulset concordat --replicas 2")
+    city.cluster.wait_for_success("kubectl describe pod concordat-1", containing="ReadWriteOncePod")
+    city.cluster.run("kubectl scale statefulset concordat --replicas 1")
+    # With ReadWriteOnce, a second pod would have its own ports, so only the store's lock stops it.
+    config = re.sub(r"(?m)^(listen = .*):\d+", r"\1:0", city.housing.exec("cat node.toml"))
+    city.housing.exec("tee second.toml", config)
+    second = city.housing.build_exec("concordat-node run --config second.toml")
+    assert "in use by another process" in city.cluster.run_failing(second)
+
+
+def test_values_are_merged_only_if_they_are_valid(city: HelmConsortium) -> None:
+    housing, config = city.housing, city.values["config"]
+    before = housing.read_config()
+    assert before["limits"] == {"spool_bytes_max": 2**33}
+    assert before["sources"]["residents"] == config["sources"]["residents"]
     config["limits"] = {"result_rows_mxa": 5}
-    operator.follow(upgrade)
-    operator.wait_for_new_pod()
-    operator.expect_setup_to_wait("did you mean result_rows_max?")
-    assert file.read_text() == before
+    city.follow(UPGRADE)
+    housing.wait_in_setup("did you mean result_rows_max?")
+    assert housing.read_config(container="setup") == before
+    housing.exec(housing.get_liveness_command(), container="setup")  # closed, as in a state sync
 
     config["limits"] = {"result_rows_max": 5}
-    password = config["sources"].pop("residents")["password_file"]
-    config["console"]["my_data_secret_file"] = password
+    config["console"]["my_data_secret_file"] = config["sources"].pop("residents")["password_file"]
     config["console"]["my_data_issuer"] = "https://id.example"
-    config["sources"]["more"] = {"kind": "csv", "dataset": "more", "path": "rows.csv"}
-    config["sources"]["more"]["columns"] = {"number": "id"}
-    operator.follow(upgrade)
-    operator.wait_for_new_pod()
-    merged = operator.run_setup()
-    assert merged["limits"] == config["limits"] and set(merged["sources"]) == {"by-command", "more"}
-    assert merged["sources"]["more"] == config["sources"]["more"]
-
-
-def run_node(operator: Operator) -> None:
-    pod, directory = operator.pod, operator.shell.directory
-    assert operator.probe("liveness") and not operator.probe("readiness"), "as in a state sync"
-    node = operator.stack.enter_context(running(pod.build_command("node"), operator.log))
-    wait_for(lambda: operator.probe("readiness", path="/healthz"), "the node to start")
-    assert operator.probe("liveness") and not operator.probe("readiness"), "there is no quorum"
-    node.send_signal(signal.SIGSTOP)
-    assert not operator.probe("liveness")
-    node.send_signal(signal.SIGCONT)
-    other = build_command("concordat-node", "run", "--config", f"{directory}/health/node.toml")
-    operator.stack.enter_context(running(other, directory / "health.log"))
-    wait_for(lambda: operator.probe("readiness"), "the readiness probe")
+    more = {"kind": "csv", "dataset": "more", "path": "flats.csv", "columns": {"number": "id"}}
+    config["sources"]["more"] = more
+    city.follow(UPGRADE)
+    housing.wait_until_ready()
+    merged = housing.read_config()
+    assert merged["limits"] == config["limits"]
+    assert merged["sources"] == {"flats": before["sources"]["flats"], "more": more}
     add_token, doctor = page_section("Run commands", guide="kubernetes.md")
-    operator.follow([add_token])
-    health = f"http://127.0.0.1:{operator.http_port}/healthz"
-    wait_for(lambda: operator.http.get(health).json()["healthy"], "health")
-    assert operator.follow([doctor]).startswith("healthy")
-
-    # A second pod would have its own ports, so only the store's lock stops it.
-    second = "sed -E 's/^(listen = .*):[0-9]+/\\1:0/' node.toml > second.toml"
-    done = pod.exec("node", "sh", "-c", f"{second} && concordat-node run --config second.toml")
-    assert done.returncode == 1 and "in use by another process" in done.stderr
-
-    back_up(operator)
-    drained = pod.exec("node", *pod.containers["node"]["lifecycle"]["preStop"]["exec"]["command"])
-    assert drained.returncode == 0 and not operator.probe("readiness")
-    node.terminate()
-    assert node.wait(pod.spec["terminationGracePeriodSeconds"]) == 0
-    assert "a password" not in operator.log.read_text()
+    city.follow([add_token])
+    assert city.cluster.wait_for_success(doctor).startswith("healthy")
 
 
-def back_up(operator: Operator) -> None:
-    """The job's pod is admitted and may exec into the node's pod only, where its command works."""
-    shell = operator.shell
-    create_job, copy_out = page_section("Back up the node", guide="kubernetes.md")
-    operator.follow([create_job])
-    wait_for(lambda: shell.get("pods --selector job-name=backup-now")["items"], "the job's pod")
-    (job,) = shell.get("pods --selector job-name=backup-now")["items"]
-    token = shell.run(f"kubectl create token {job['spec']['serviceAccountName']}").strip()
-    command = job["spec"]["containers"][0]["command"]
-    line = shlex.join([command[0], "--token", token, *command[1:]])
-    assert "does not have a host assigned" in shell.attempt(line).stderr, "it is authorized"
-    assert "Forbidden" in shell.attempt(line.replace("concordat-0", job["metadata"]["name"])).stderr
-    done = operator.pod.exec("node", *command[command.index("--") + 1 :])
-    assert done.returncode == 0, done.stderr
-    operator.follow([copy_out])
+def test_failed_backup_is_an_event_and_leaves_the_pod_ready(city: HelmConsortium) -> None:
+    target = "/var/lib/backups/housing.backup"
+    verify = f"concordat-node backup --verify {target}"
+    city.cluster.wait_for_success(city.housing.build_exec(f"test -e {target}"))
+    city.housing.exec(verify, city.recovery_key)
+    city.housing.exec(f"sh -c 'echo other > {target}; touch -d yesterday {target}'")
+    show_events = page_section("Back up the node", guide="kubernetes.md")[0]
+    city.cluster.wait_for_success(show_events, containing="the backup of housing failed")
+    assert "is not a backup" in city.cluster.run("kubectl logs concordat-0 -c backup")
+    city.housing.exec(f"rm {target}")
+    for container in city.housing.get_pod()["status"]["containerStatuses"]:
+        assert container["ready"] and container["restartCount"] == 0
+
+
+def test_lost_volumes_are_restored(city: HelmConsortium) -> None:
+    housing = city.housing
+    city.follow(page_section("Back up the node", guide="kubernetes.md"))
+    city.follow(page_section("Stop the node for recovery", guide="kubernetes.md"))
+    housing.wait_in_setup("paused")
+    city.cluster.run("kubectl delete pvc/concordat-data pvc/concordat-backups sts/concordat")
+    city.follow(UPGRADE)
+    city.cluster.provision("concordat", "housing.example")
+    housing.wait_in_setup("no node yet")
+
+    restore = page_section("Restore a lost volume", guide="kubernetes.md")
+    assert "propose replace-node housing" in city.follow(restore, city.recovery_key)
+    city.admit(housing, "replace-node --votes housing")
+    city.cluster.wait_for(lambda: city.look_up() is None, "a lookup at the restored node")
+    assert "flats" in housing.run_as("steward", "dataset list"), "with the token from before"
+
+
+@pytest.fixture(scope="module")
+def redundant_city(city: HelmConsortium) -> HelmConsortium:
+    city.add_second_node()
+    return city
+
+
+def test_no_lookup_fails_during_a_rolling_upgrade(redundant_city: HelmConsortium) -> None:
+    city = redundant_city
+    city.values["image"]["tag"] = "next"
+    with city.continuous_lookups("rolling upgrade") as failures:
+        city.follow(page_section("Upgrade two nodes", guide="kubernetes.md"))
+    assert failures == []
+    for release in (city.housing, city.second):
+        assert release.get_pod()["spec"]["containers"][0]["image"].endswith(":next")
+
+
+def test_no_lookup_fails_during_evictions(redundant_city: HelmConsortium) -> None:
+    city = redundant_city
+    with city.continuous_lookups("evictions") as failures:
+        for release, sibling in ((city.housing, city.second), (city.second, city.housing)):
+            old = release.get_pod()["metadata"]["uid"]
+            city.cluster.wait_for_success(release.build_eviction())
+            assert "disruption budget" in city.cluster.run_failing(sibling.build_eviction())
+            release.wait_for_replacement(old)
+        city.second.wait_until_ready()
+    assert failures == []
+    assert city.cluster.get("events -A --field-selector reason=FailedPreStopHook")["items"] == []
+
+
+def test_second_disruption_budget_is_refused(redundant_city: HelmConsortium) -> None:
+    error = redundant_city.cluster.run_failing(f"{UPGRADE[0]} --set 'siblings={{second}}'")
+    assert "concordat-siblings" in error
+
+
+def test_uninstall_keeps_the_volumes(cluster: KubernetesCluster) -> None:
+    cluster.run(f"helm install node {CHART} -n removed --create-namespace")
+    cluster.run("helm uninstall node -n removed")
+    claims = cluster.get("persistentvolumeclaims -n removed")["items"]
+    assert [claim["metadata"].get("deletionTimestamp") for claim in claims] == [None, None]
