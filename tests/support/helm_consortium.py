@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import subprocess
 import threading
 import tomllib
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ import yaml
 from support.docker_engine import NODE_IMAGE
 from support.kubernetes import TIMEOUT_S, KubernetesCluster
 from support.paths import PROJECT
+from support.prompted_process import PromptedProcess, confirm_fingerprint
 from support.runbook_commands import code_blocks, page_section
 
 CHART = "docker/helm/concordat"
@@ -159,32 +159,26 @@ class HelmConsortium:
                 f"--rpc-address {name}.example:7400 {options}",
                 container="setup",
             )
-        self._hold_ceremony(lines)
-        shown = self.cluster.run("cat found-housing.log")
+        shown = self._hold_ceremony(lines)["housing"]
         self.recovery_key = re.findall(r"^recovery key: (.+)$", shown, re.M)[0]
         self.follow([start])
+        # Without a quorum, the node is alive but not ready.
+        self.cluster.wait_for_success("kubectl events", containing="failed with statuscode: 503")
+        self.housing.exec(self.housing.get_liveness_command())
         self.health.delete_pod()
         self.parks.delete_pod()
         for release in (self.housing, self.health, self.parks):
             release.wait_until_ready()
 
-    def _hold_ceremony(self, lines: dict[str, str]) -> None:
+    def _hold_ceremony(self, lines: dict[str, str]) -> dict[str, str]:
+        machine, founders = self.cluster.machine, {}
         with ExitStack() as stack:
-            founders = {}
             for name, line in lines.items():
-                command = self.cluster.machine.command(f"{line} &> found-{name}.log")
-                founder = subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0)
-                founders[name] = stack.enter_context(founder)
-                stack.callback(founder.kill)
-            shown = self.cluster.wait_for_success(
-                "cat found-health.log", containing="\nfingerprint"
-            )
-            fingerprint = re.findall(r"^fingerprint:? +(.+)$", shown, re.M)[0]
-            for founder in founders.values():
-                assert founder.stdin is not None
-                founder.stdin.write(f"{fingerprint}\n".encode())
-            for name, founder in founders.items():
-                assert founder.wait(TIMEOUT_S) == 0, self.cluster.run(f"cat found-{name}.log")
+                log = machine.directory / f"found-{name}.log"
+                founders[name] = PromptedProcess(machine.command(line), log)
+                stack.callback(founders[name].close)
+            confirm_fingerprint(*founders.values())
+            return {name: founder.finish() for name, founder in founders.items()}
 
     def share_dataset(self) -> None:
         """Let Health's application read Housing's dataset `flats`."""

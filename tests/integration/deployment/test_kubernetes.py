@@ -216,6 +216,7 @@ def test_lookup_between_pods(city: HelmConsortium) -> None:
 def test_pod_has_no_api_token_and_logs_no_secret(city: HelmConsortium) -> None:
     for container in ("node", "backup"):
         city.housing.exec("test ! -e /var/run/secrets/kubernetes.io", container=container)
+    assert city.housing.exec("id -u") == "10001\n"
     log = city.cluster.run("kubectl logs concordat-0 --all-containers")
     assert "a password" not in log and city.recovery_key not in log
 
@@ -298,7 +299,8 @@ def test_values_are_merged_only_if_they_are_valid(city: HelmConsortium) -> None:
     assert merged["sources"] == {"flats": before["sources"]["flats"], "more": more}
     add_token, doctor = page_section("Run commands", guide="kubernetes.md")
     city.follow([add_token])
-    assert city.cluster.wait_for_success(doctor).startswith("healthy")
+    report = city.cluster.wait_for_success(doctor)
+    assert report.startswith("healthy") and "read by others" not in report
 
 
 def test_failed_backup_is_an_event_and_leaves_the_pod_ready(city: HelmConsortium) -> None:
@@ -350,6 +352,8 @@ def test_no_lookup_fails_during_a_rolling_upgrade(redundant_city: HelmConsortium
 
 def test_no_lookup_fails_during_evictions(redundant_city: HelmConsortium) -> None:
     city = redundant_city
+    exit_codes = "{.status.containerStatuses[*].state.terminated.exitCode}"
+    city.cluster.machine.start("exit-codes", f"kubectl get pods -w -o jsonpath='{exit_codes} '")
     with city.continuous_lookups("evictions") as failures:
         for release, sibling in ((city.housing, city.second), (city.second, city.housing)):
             old = release.get_pod()["metadata"]["uid"]
@@ -358,6 +362,7 @@ def test_no_lookup_fails_during_evictions(redundant_city: HelmConsortium) -> Non
             release.wait_for_replacement(old)
         city.second.wait_until_ready()
     assert failures == []
+    assert set(city.cluster.run("cat exit-codes.log").split()) == {"0"}
     assert city.cluster.get("events -A --field-selector reason=FailedPreStopHook")["items"] == []
 
 
