@@ -17,6 +17,9 @@ from support.interop_tools import MACHINE
 from support.paths import PROJECT
 from support.requirements import needs_file
 
+from ledger.errors import LedgerError
+from node.errors import NodeError
+
 pytestmark = pytest.mark.interop
 
 CHART = PROJECT / "docker" / "helm" / "concordat"
@@ -112,3 +115,13 @@ def test_invalid_configuration_does_not_end_the_backup_container(node_directory:
     Path("node.toml").write_text("[")
     (error,) = BACKUP["back_up"](node_directory, due_s=0)
     assert "node.toml" in error
+
+
+def test_setup_refuses_an_unsigned_genesis(node_directory: Path) -> None:
+    genesis, settings = Path("genesis.json"), Path("settings.json")
+    genesis.write_text(json.dumps(json.loads(genesis.read_text()) | {"signatures": []}))
+    settings.write_text("{}")
+    prepare = runpy.run_path(str(CHART / "files" / "prepare.py"))["prepare"]
+    prepare.__globals__["SETTINGS"] = settings
+    with pytest.raises((NodeError, LedgerError), match="not signed by"):
+        prepare()
