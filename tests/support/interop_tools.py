@@ -16,6 +16,9 @@ REAL_SERVERS = Path(sys.prefix) / "real-servers" / "bin"
 FIREBIRD_PACKAGES = Path(sys.prefix) / "firebird"
 """The packages of `tests/conformance/differential/sources/requirements.txt`."""
 
+MACHINE = Path(sys.prefix) / "machine"
+"""The files of the isolated machine, as listed in `scripts/build_test_machine.sh`."""
+
 # The versions are those of scripts/install_interop_tools.sh.
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "concordat"
 KEYCLOAK = _CACHE / "keycloak-26.4.0"
@@ -24,9 +27,6 @@ OPENAPI_GENERATOR = _CACHE / "openapi-generator-7.16.0"
 
 TESSERA = _CACHE / "tessera-1.0.4"
 """The directory with Tessera's `fsck`."""
-
-KUBERNETES = _CACHE / "kubernetes-1.34.3"
-"""Its `bin` has Helm, kubectl, etcd, the API server and the controller manager."""
 
 MYSQL = _CACHE / "mysql-9.6.0"
 """Its `bin` has the MySQL server."""
