@@ -27,6 +27,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     service_rules      what a valid service is, and how it may change
     grants             permissions to read data, and their validity
     grant_lifecycle    the records that change a grant's status
+    application_grants the grants that each application has or had on a dataset
     limits             a grant's quotas, rate limit and hours
     access_modes       lookups, searches and exports
     row_filters        conditions that a grant adds to every query

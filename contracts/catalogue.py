@@ -306,6 +306,22 @@ class Dataset(Format, frozen=True):
         return self.subject_field is not None and self.offer.delivery == "nodes"
 
 
+class DatasetVersion(Format, frozen=True):
+    """An item in the list of a dataset's versions, from which consumers learn what has changed.
+
+    Attributes:
+        time_ms: The block time.
+        document: SHA-256 of the description.
+    """
+
+    time_ms: Natural
+    offer: DatasetOffer
+    document: Hash
+
+
+DATASET_VERSION: Decoder[DatasetVersion] = Decoder(
+    DatasetVersion, what="dataset version", bytes_max=4096
+)
 _DESCRIPTION: Decoder[Description] = Decoder(
     Description, what="dataset description", bytes_max=DOCUMENT_BYTES_MAX
 )

@@ -28,6 +28,7 @@ from contracts.catalogue import (
     SUBJECT_TYPES,
     Dataset,
     DatasetOffer,
+    DatasetVersion,
     DatasetWithdraw,
     Description,
     get_dataset,
@@ -38,7 +39,7 @@ from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
-from contracts.state import Context, dataset_key
+from contracts.state import Context, dataset_key, dataset_versions_list
 from ledger.codec import check_rules_version, encode
 from ledger.errors import Malformed
 
@@ -145,7 +146,7 @@ def remove_co_approver(
         version=current.version + 1,
         changed_height=context.height,
     )
-    context.state.put(dataset_key(publisher, name), encode(changed))
+    _put_version(context, changed)
     return None
 
 
@@ -358,4 +359,11 @@ def _put_dataset(
         service=description.service,
         earlier_retentions=earlier_retentions,
     )
-    context.state.put(dataset_key(context.department, body.name), encode(value))
+    _put_version(context, value)
+
+
+def _put_version(context: Context, dataset: Dataset) -> None:
+    publisher, name = dataset.publisher, dataset.offer.name
+    context.state.put(dataset_key(publisher, name), encode(dataset))
+    version = DatasetVersion(context.time_ms, dataset.offer, dataset.document)
+    context.state.append(dataset_versions_list(publisher, name), [encode(version)])

@@ -11,6 +11,7 @@ from collections import Counter
 import msgspec
 
 from contracts.access_modes import check_requested_modes
+from contracts.application_grants import index_grant
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.consortium import check_department_active, have_common_signer, is_retired
 from contracts.grants import (
@@ -69,6 +70,7 @@ def update_grant(context: Context, grant: Grant) -> None:
         grant_events_list(grant.grant_id), grant.events, context.record_id
     )
     _count_pinned_fields(context, grant)
+    index_grant(context, grant)
     put_grant(context, msgspec.structs.replace(grant, events=head))
 
 

@@ -23,6 +23,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `open/` name                                    | ids of its proposals that may be open   |
 | `dataset/` publisher `/` name                   | Dataset                                 |
 | `grant/` grant id                               | Grant                                   |
+| `app-grants/` consumer `/` publisher `/` dataset `/` application | array of GrantEntry    |
 | `subjects/` grant id, epoch, 8 bytes            | public key of the grant's subject tags  |
 | `consent/` consent id                           | Consent                                 |
 | `periods/` provider                             | ProviderPeriods                         |
@@ -42,6 +43,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `write/` consumer `/` write id                  | WriteState                              |
 | `write-count/` grant id                         | number of write requests, 8 bytes       |
 | `list/proposals`                                | ListHead of proposal ids                |
+| `list/versions/` publisher `/` dataset          | ListHead of DatasetVersion items        |
 | `list/grants/` publisher `/` dataset            | ListHead of grant ids                   |
 | `list/held/` consumer `/` publisher `/` dataset | ListHead of grant ids                   |
 | `list/emergencies`                              | ListHead of grant ids                   |
@@ -347,6 +349,11 @@ def policy_key(publisher: str, name: str) -> bytes:
     return f"policy/{publisher}/{name}".encode()
 
 
+def application_grants_key(consumer: str, dataset: str, application: str) -> bytes:
+    """Return the key of an application's grants on "publisher/name". "" stands for the stewards."""
+    return f"app-grants/{consumer}/{dataset}/{application}".encode()
+
+
 def policy_pause_key(consumer: str, publisher: str, name: str) -> bytes:
     """Return the key of the pause of a dataset's policy for a consumer."""
     return f"policy-pause/{consumer}/{publisher}/{name}".encode()
@@ -440,6 +447,11 @@ def write_key(consumer: str, write_id: bytes) -> bytes:
 def write_count_key(grant_id: bytes) -> bytes:
     """Return the key of the number of write requests under a grant."""
     return b"write-count/" + grant_id
+
+
+def dataset_versions_list(publisher: str, name: str) -> bytes:
+    """Return the key of the list of a dataset's versions."""
+    return f"list/versions/{publisher}/{name}".encode()
 
 
 def grants_list(publisher: str, name: str) -> bytes:

@@ -389,6 +389,8 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.limits:Counts",
         "contracts.policies:Policy",
         "contracts.policy_pauses:PolicyPause",
+        "contracts.application_grants:GrantEntry",
+        "contracts.catalogue:DatasetVersion",
         "contracts.issuers:Portal RegisteredIssuer Registration",
         "contracts.consents:Consent",
         "contracts.emergencies:UnreviewedEmergencies",

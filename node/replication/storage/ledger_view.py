@@ -17,14 +17,21 @@ from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from contracts import exchanges
-from contracts.catalogue import Dataset, Description, parse_dataset, parse_description
+from contracts.catalogue import (
+    DATASET_VERSION,
+    Dataset,
+    DatasetVersion,
+    Description,
+    parse_dataset,
+    parse_description,
+)
 from contracts.consortium import Member, parse_member
 from contracts.emergencies import EmergencyStart
 from contracts.governance import Proposal, parse_proposal
 from contracts.grants import Grant, GrantRequest, parse_grant
 from contracts.ledger_reader import ITEM_TYPES, read_item
 from contracts.registry import decode_body, list_grant_ids
-from contracts.state import grant_key, proposal_key
+from contracts.state import dataset_versions_list, grant_key, proposal_key
 from contracts.state_machine import Tip, parse_tip
 from ledger import store_keys
 from ledger.attachments import parse_items
@@ -153,7 +160,11 @@ class LedgerView:
             for key, value in members.scan()
         }
 
-    def read_description(self, dataset: Dataset) -> Description:
+    def has_document(self, digest: bytes) -> bool:
+        """Return False if the document with this SHA-256 is not backfilled yet."""
+        return self.reader.get(store_keys.document_key(digest)) is not None
+
+    def read_description(self, dataset: Dataset | DatasetVersion) -> Description:
         """Return the description that a dataset was published with."""
         return parse_description(store_keys.read_document(self.reader.get, dataset.document))
 
@@ -165,6 +176,11 @@ class LedgerView:
     def list_items(self, name: bytes) -> KeyRange[bytes]:
         """Return the items of a list, oldest first."""
         return KeyRange(self.reader, store_keys.LIST_ITEM + store_keys.hash_key(name), bytes)
+
+    def dataset_versions(self, publisher: str, name: str) -> KeyRange[DatasetVersion]:
+        """Return the versions of a dataset, oldest first."""
+        items = self.list_items(dataset_versions_list(publisher, name))
+        return KeyRange(self.reader, items.prefix, DATASET_VERSION.decode)
 
     def listed_records(self, name: bytes) -> KeyRange[StoredRecord]:
         """Return the records of a list whose items start with a record ID, oldest first."""

@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "c643aec07e2eaee9d73b6a6036ea0274023741aacaa4d80bec5bf15490768178"
-STATE_ROOT = "73642887893cfd85f819b0c306db1ecbafffb0a507e901004dd913139c9bb009"
-BLOCK_HASH = "b2cba357532f68fb3e518664e7aa86d08bc736ee33b36f060b9a3c154adca588"
+TREE_ROOT = "6d717a682c2e70664a8e211bb6fb120488f4211a98277769b67ab98e5bf1356e"
+STATE_ROOT = "b51f73f5d7b7ce4fea60623d3f425d098801424d98b0c1e72aa848352fdd2907"
+BLOCK_HASH = "05d6c7b042197c43d9b134698eb571ca4a5a8382be91fef3c427fde4d950ac1c"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

@@ -140,6 +140,12 @@ def test_state_keys_do_not_collide(
         *(state.department_key(name) for name in names),
         *(state.dataset_key(*pair) for pair in pairs),
         *(state.grants_list(*pair) for pair in pairs),
+        *(state.dataset_versions_list(*pair) for pair in pairs),
+        *(
+            state.application_grants_key(consumer, f"{publisher}/{dataset}", application)
+            for consumer, publisher, dataset in triples
+            for application in ("", *names)
+        ),
         *(state.policy_key(*pair) for pair in pairs),
         *(state.policy_pause_key(*triple) for triple in triples),
         *(state.consumer_grants_list(*triple) for triple in triples),
