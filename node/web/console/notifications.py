@@ -1,4 +1,4 @@
-"""Email notifications about pending decisions, votes and changes of access.
+"""Email notifications about pending decisions, votes, and changes of access and of datasets.
 
 Each email is a digest of all new items. An item is announced once, and again shortly before its
 deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
@@ -20,6 +20,7 @@ from zoneinfo import ZoneInfo
 import structlog
 
 from common.i18n import N_
+from common.terms.rows import Row
 from contracts import consortium
 from contracts.calendars import DAY_MS
 from contracts.consortium import get_active_departments
@@ -38,6 +39,10 @@ from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
 from node.web.console.views.access_changes import list_access_changes
 from node.web.console.views.consortium import DepartmentTitles
+from node.web.console.views.dataset_changes import (
+    DatasetChange,
+    describe_dataset_change,
+)
 from node.web.console.views.grant_history import grant_title
 from node.web.console.views.inbox import EXPIRING_MS, SHOWN_MAX
 from node.web.handlers.consortium import action_to_json, list_members
@@ -62,6 +67,9 @@ TAKEOVER_POLLS = 3
 
 TITLE_MAX = 100
 """Maximum length of a title, in characters."""
+
+LINE_MAX = 400
+"""Maximum length of a line about a changed dataset, in characters."""
 
 ANNOUNCED_FILE = "announced.json"
 """File in the `node.spool` directory that records announced items. If lost, all are resent."""
@@ -103,6 +111,7 @@ class Notification(NamedTuple):
         path: URL path of the item's page.
         detail: An untrusted line that says who caused the item, and why.
         grant: The grant whose terms the email lists, if any.
+        dataset_change: If set, the email describes it and its effect on `grant` instead.
     """
 
     key: str
@@ -114,6 +123,7 @@ class Notification(NamedTuple):
     path: str
     detail: str = ""
     grant: Grant | None = None
+    dataset_change: DatasetChange | None = None
 
 
 def pending_notifications(
@@ -140,7 +150,9 @@ def pending_notifications(
             title=grant_title(view, changed, translator),
             due_ms=None,
             path=f"/console/requests/{changed.grant_id.hex()}",
-            detail=author and f"{author}: {change.reason}",
+            detail=f"{author}: {change.reason}" if change.reason else author,
+            grant=changed if change.dataset_change else None,
+            dataset_change=change.dataset_change,
         )
     active_departments = get_active_departments(view)
     for proposer in active_departments if own_department in active_departments else ():
@@ -198,8 +210,11 @@ def _action_sentence(grant: Grant, awaited: NextAction, own_department: str) -> 
 
 def sanitize_title(title: str) -> str:
     """Reduce an untrusted title to one short line that email clients will not turn into a link."""
-    line = _sanitize_line(title[: 4 * TITLE_MAX])
-    return line if len(line) <= TITLE_MAX else f"{line[: TITLE_MAX - 1]}…"
+    return _truncate(_sanitize_line(title[: 4 * TITLE_MAX]), TITLE_MAX)
+
+
+def _truncate(line: str, length_max: int) -> str:
+    return line if len(line) <= length_max else f"{line[: length_max - 1]}…"
 
 
 def _sanitize_line(text: str) -> str:
@@ -349,14 +364,23 @@ class Notifier:
     ) -> EmailMessage:
         translator, config = self._translator, self._department.config
         base_url = config.console.base_url
+        view = self._department.node.view()
         parts = []
         for notification in select_fairly(
-            notifications, SHOWN_MAX, owner_of=lambda notification: notification.origin
+            notifications,
+            SHOWN_MAX,
+            # Many changes to a provider's datasets must not crowd out its other items.
+            owner_of=lambda each: f"{each.origin} {each.dataset_change is None}",
         ):
             lines = [f"{translator(notification.sentence)}: {sanitize_title(notification.title)}"]
             if notification.detail:
                 lines.append(sanitize_title(notification.detail))
-            if notification.grant is not None:
+            if notification.grant is not None and notification.dataset_change is not None:
+                effect, rows = describe_dataset_change(
+                    view, translator, notification.grant, notification.dataset_change
+                )
+                lines += [effect, *(_truncate(line, LINE_MAX) for line in self._format_rows(rows))]
+            elif notification.grant is not None:
                 lines += self._list_terms(notification.grant)
             if notification.due_ms is not None:
                 lines.append(
@@ -391,10 +415,13 @@ class Notifier:
             is_pending=pending is not None,
             with_free_text=False,
         )
-        for row in rows:
-            yield f"  {row.label}{translator(': ')}{_sanitize_line(row.text)}"
-            yield from (f"    {_sanitize_line(line)}" for line in row.changes)
+        yield from self._format_rows(rows)
         yield f"  {translator(FREE_TEXT)}"
+
+    def _format_rows(self, rows: Sequence[Row]) -> Iterator[str]:
+        for row in rows:
+            yield f"  {row.label}{self._translator(': ')}{_sanitize_line(row.text)}"
+            yield from (f"    {_sanitize_line(line)}" for line in row.changes)
 
     def _load_announced(self) -> dict[str, int]:
         try:

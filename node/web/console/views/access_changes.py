@@ -1,4 +1,4 @@
-"""Tells a consumer what has recently stopped or restored its access under a grant.
+"""Tells a consumer what has recently stopped or restored its access, or changed its datasets.
 
 The changes are derived from the ledger on each request, so every node of a department shows the
 same ones, and none is lost while a node is down.
@@ -15,6 +15,7 @@ from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import RECENT_MS, GrantCache
+from node.web.console.views.dataset_changes import DatasetChange, list_dataset_changes
 from node.web.console.views.grant_history import get_action, get_comment, recent_history
 
 HISTORY_MAX = 10
@@ -36,6 +37,7 @@ _CONSUMER_VOTES = {
     "active": N_("The consortium has reinstated your department"),
     "retired": N_("The consortium has removed your department"),
 }
+_CHANGED = N_("A dataset that you use has changed")
 _WITHDRAWN = N_("The dataset was withdrawn")
 _EXPIRED = N_("Your emergency access has expired")
 _ORIGIN_STOPPED = N_("The provider has lost access to a source of this dataset")
@@ -43,7 +45,7 @@ _ORIGIN_RESTORED = N_("A suspension of a source of this dataset was lifted")
 
 
 class AccessChange(NamedTuple):
-    """An event that stopped or restored access.
+    """An event that stopped or restored access, or a new version of the dataset.
 
     Attributes:
         sentence: What happened, untranslated.
@@ -57,6 +59,7 @@ class AccessChange(NamedTuple):
     department: str = ""
     reason: str = ""
     is_restoring: bool = False
+    dataset_change: DatasetChange | None = None
 
 
 def list_access_changes(
@@ -67,7 +70,8 @@ def list_access_changes(
     changes = [
         (grant, change)
         for grant in grants.recently_granted(view, consumer, now_ms=now_ms)
-        for change in (*finder.iter_direct(grant), *finder.iter_inherited(grant))
+        for find in (finder.iter_direct, finder.iter_inherited, finder.iter_versions)
+        for change in find(grant)
         if max(now_ms - RECENT_MS, grant.requested.time_ms) <= change.time_ms
         and change.time_ms <= grant.request.valid_until_ms
     ]
@@ -80,6 +84,16 @@ class _ChangeFinder:
     def __init__(self, view: LedgerView, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
         self._find_cause = cache(partial(_find_cause, view, now_ms - RECENT_MS))
+        self._list_dataset_changes = cache(partial(list_dataset_changes, view))
+
+    def iter_versions(self, grant: Grant) -> Iterator[AccessChange]:
+        """Yield the changes to the declaration of a grant's dataset."""
+        if grant.status == "revoked":
+            return
+        since_ms = max(self._now_ms - RECENT_MS, grant.requested.time_ms)
+        provider = grant.request.provider
+        for change in self._list_dataset_changes(grant.request.dataset_name, since_ms):
+            yield AccessChange(change.new.time_ms, _CHANGED, provider, dataset_change=change)
 
     def iter_direct(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the changes to a grant, its dataset and its two parties."""

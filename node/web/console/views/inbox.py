@@ -1,5 +1,6 @@
 """The steward's inbox: pending decisions, outgoing requests and expiring grants."""
 
+from functools import partial
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
@@ -8,6 +9,7 @@ from ledger.quotas import select_fairly
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.views.access_changes import list_access_changes
+from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import find_last_message
 from node.web.console.views.grants import STATUSES, get_grant_status
 from node.web.handlers.ledger_reads import open_snapshot
@@ -71,9 +73,15 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             changes=[
                 (grant, get_grant_status(view, grant, now_ms), change)
                 for grant, change in select_fairly(
-                    changes, SHOWN_MAX, owner_of=lambda item: item[1].department
+                    changes,
+                    SHOWN_MAX,
+                    # Many changes to a provider's datasets must not crowd out its revocation.
+                    owner_of=lambda item: f"{item[1].department} {item[1].sentence}",
                 )
             ],
+            describe_dataset_change=partial(
+                describe_dataset_change, ctx.department.node.view(), ctx.translator
+            ),
             statuses=STATUSES,
             counts={
                 "changes": len(changes),
