@@ -4,7 +4,7 @@
 
     with Client("http://127.0.0.1:8400", "cct_…", genesis="genesis.json") as client:
         result = client.exchange(
-            "‹grant id›",
+            "registry/residents",
             case="A-17",
             query={"where": {"id_number": "SYN-000100"}},
         )

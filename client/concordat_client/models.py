@@ -28,6 +28,7 @@ class ExchangeResult:
     leaf_index: int
     response_blinding: str = ""
     request_blinding: str = ""
+    grant_id: str = ""
     receipt: dict[str, Any] | None = field(default=None, compare=False)
 
     def __iter__(self) -> Iterator[dict[str, Value]]:

@@ -11,6 +11,7 @@ from typing import Any
 from . import formats
 from .encoding import (
     array,
+    fields,
     from_base64,
     natural,
     octets,
@@ -74,6 +75,18 @@ def parse_inclusion_proof(proof: Mapping[str, Any]) -> tuple[int, int, list[byte
     path = array(from_base64, maximum=63)(proof.get("hashes"))
     size, index = natural(proof.get("tree_size")), natural(proof.get("leaf_index"))
     return size, index, [formats.HASH(digest) for digest in path]
+
+
+def verify_grant_request(raw: bytes, grant_id: str) -> Any:
+    """Return the terms in the record whose hash is a grant's ID. Raises `InvalidProof`."""
+    leaf, _ = unpack(raw, array(optional(octets()), minimum=2, maximum=2))
+    record = formats.parse_record(leaf or b"")
+    if record["record_id"].hex() != grant_id:
+        raise InvalidProof("the record is not the grant's request")
+    if record["kind"] == "emergency.start":
+        emergency = fields(request=formats.REQUEST, situation=formats.REASON)
+        return unpack(record["body"], emergency)["request"]
+    return unpack(record["body"], formats.REQUEST)
 
 
 def find_receipt(

@@ -55,7 +55,7 @@ from .models import (
     WriteResult,
 )
 from .proofs import VerifiedProof, check_proof
-from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
+from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint, verify_grant_request
 from .retries import RETRY_PERIOD_S, Backoff, is_retryable
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
@@ -196,6 +196,7 @@ class Client:
         if genesis is not None:
             self._genesis = read_text_file(genesis)
             self._trust = TrustRoot(self._genesis, voters)
+            self._verified_grants: set[tuple[str, str, str | None]] = set()
             self._anchor_expiry_s = 0.0
             if checkpoint_file is None and not isinstance(genesis, bytes):
                 checkpoint_file = f"{genesis}.seen"
@@ -226,7 +227,7 @@ class Client:
 
     def exchange(
         self,
-        grant_id: str,
+        dataset: str,
         *,
         case: str,
         purpose: str | None = None,
@@ -240,7 +241,8 @@ class Client:
         call, and each retry, is a new exchange with its own receipt.
 
         Args:
-            purpose: Defaults to the grant's. Any other is denied.
+            dataset: As "publisher/name", for the node to choose the grant. Or a grant's ID.
+            purpose: Needed if the application has or had grants for several purposes.
             case: The department's case number, by which the exchange can be looked up later.
             query: For example `{"where": {"id_number": "SYN-000100"}}`. See
                 docs/reference/http-api.md.
@@ -250,7 +252,7 @@ class Client:
         Raises:
             ConcordatError: The exchange was denied or failed, or its receipt is invalid.
         """
-        body: dict[str, Any] = {"grant_id": grant_id, "purpose": purpose, "case": case}
+        body: dict[str, Any] = _select_grant(dataset, purpose) | {"case": case}
         body |= {"query": dict(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
         tree_size = self._prepare_exchange()
@@ -260,8 +262,8 @@ class Client:
             return result
         receipt = self.verify_receipt(result)
         verify_request_commitment(result, query or {}, fields, receipt)
-        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
-        return replace(result, receipt=receipt)
+        self._check_receipt_matches(receipt, body, result.leaf_index, tree_size)
+        return replace(result, grant_id=receipt["grant_id"], receipt=receipt)
 
     def call(
         self,
@@ -271,6 +273,7 @@ class Client:
         method: str = "GET",
         case: str = "",
         actor: str = "",
+        purpose: str = "",
         grant_id: str = "",
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -288,7 +291,8 @@ class Client:
             path: Percent-encoded and relative to the service's base URL, such as `/persons/7`.
             case: The department's case number.
             actor: A pseudonym of the acting official.
-            grant_id: Needed only if several valid grants cover the operation.
+            purpose: Needed if the application has or had grants for several purposes.
+            grant_id: Needed if the purpose does not tell its grants apart.
             idempotency_key: Identifies a write, so that the service executes it at most once. By
                 default, each call other than GET or HEAD has a new key, which its retries share.
                 A write without a key is not repeated once it may have reached the service.
@@ -303,6 +307,7 @@ class Client:
         own = {
             "Concordat-Case": case,
             "Concordat-Official": actor,
+            "Concordat-Purpose": purpose,
             "Concordat-Grant": grant_id,
             "Idempotency-Key": idempotency_key,
         }
@@ -320,6 +325,26 @@ class Client:
             self._is_node_verified = True
         previous = self._checkpoints.read() if idempotency_key is None else None
         return 0 if previous is None else previous.tree_size
+
+    def _check_receipt_matches(
+        self, receipt: dict[str, Any], request: dict[str, Any], leaf_index: int, leaf_index_min: int
+    ) -> None:
+        grant_id = receipt["grant_id"]
+        if not grant_id.startswith(request.get("grant_id", "")):
+            raise InvalidProof("the receipt belongs to another grant")
+        if leaf_index < leaf_index_min:
+            raise InvalidProof("the receipt predates the request")
+        dataset, purpose = request.get("dataset"), request["purpose"]
+        # A grant's dataset and purpose never change, so one check serves all later requests.
+        if dataset is None or (grant_id, dataset, purpose) in self._verified_grants:
+            return
+        record = self._retry_on_lag(partial(self._get_json, f"/v1/records/{grant_id}"))
+        terms = verify_grant_request(from_base64(record.get("raw")), grant_id)
+        if dataset != f"{terms['provider']}/{terms['dataset']}":
+            raise InvalidProof("the receipt is for another dataset")
+        if purpose not in (None, terms["purpose"]):
+            raise InvalidProof("the receipt is for another purpose")
+        self._verified_grants.add((grant_id, dataset, purpose))
 
     def _fetch_remaining_pages(self, page: dict[str, Any]) -> ExchangeResult:
         """Collect all rows, because a receipt commits to the whole result, not to single pages."""
@@ -460,7 +485,7 @@ class Client:
 
     def export(
         self,
-        grant_id: str,
+        dataset: str,
         path: str | Path,
         *,
         case: str,
@@ -479,8 +504,9 @@ class Client:
         unchanged and no temporary file remains.
 
         Args:
+            dataset: As "publisher/name", for the node to choose the grant. Or a grant's ID.
             path: The file to create or replace.
-            purpose: Defaults to the grant's. Any other is denied.
+            purpose: Needed if the application has or had grants for several purposes.
             case: The department's case number, by which the exchange can be looked up later.
             fields: The fields to export. Defaults to all granted fields.
             format: Defaults to the extension of `path`.
@@ -497,7 +523,7 @@ class Client:
         """
         path = Path(path)
         query = _build_export_query(path, format, since)
-        body = {"grant_id": grant_id, "purpose": purpose, "case": case, "fields": fields}
+        body = _select_grant(dataset, purpose) | {"case": case, "fields": fields}
         request = body | {"actor": actor, "format": query["format"], "since": query.get("since")}
         with Download(path) as download:
             tree_size = self._prepare_exchange(idempotency_key)
@@ -510,7 +536,7 @@ class Client:
                 if self._trust is not None:
                     receipt = self._retry_on_lag(partial(self._fetch_receipt, result))
                     verify_request_commitment(result, query, fields, receipt)
-                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
+                    self._check_receipt_matches(receipt, body, result.leaf_index, tree_size)
                     verify_file_commitment(result, receipt)
                     result = replace(result, receipt=receipt)
                 self._download(f"{job_path}/content", download, result.size_bytes, progress)
@@ -1112,13 +1138,9 @@ def _parse_export_result(path: Path, job: dict[str, Any]) -> ExportResult:
     return ExportResult(path=path, **values)
 
 
-def _check_receipt_matches(
-    receipt: dict[str, Any], grant_id: str, leaf_index: int, leaf_index_min: int
-) -> None:
-    if not receipt["grant_id"].startswith(grant_id):
-        raise InvalidProof("the receipt belongs to another grant")
-    if leaf_index < leaf_index_min:
-        raise InvalidProof("the receipt predates the request")
+def _select_grant(dataset: str, purpose: str | None) -> dict[str, Any]:
+    is_id = re.fullmatch("[0-9a-fA-F]+", dataset) is not None
+    return {"grant_id" if is_id else "dataset": dataset, "purpose": purpose}
 
 
 def _parse_write_result(content: dict[str, Any]) -> WriteResult:

@@ -47,6 +47,7 @@ def bearer(token: str) -> dict[str, str]:
 @asynccontextmanager
 async def serve(pair: Pair, token: str) -> AsyncIterator[httpx2.AsyncClient]:
     with bind_http_socket("127.0.0.1:0") as listener:
+        listener.listen()  # another process may connect before the server has started
         server, url = (
             HttpServer(pair.consumer, listener),
             f"http://127.0.0.1:{listener.getsockname()[1]}",

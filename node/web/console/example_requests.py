@@ -29,8 +29,19 @@ _SAMPLE_VALUES = {
 }
 
 
-def build_example_requests(grant: Grant, dataset: Dataset, node_url: str) -> dict[str, str]:
-    """Return a command for each access mode that the grant allows. It reads a token from $TOKEN."""
+def build_example_requests(
+    grant: Grant, dataset: Dataset, node_url: str, *, needs_id: bool = False
+) -> dict[str, str]:
+    """Return a command for each access mode that the grant allows. It reads a token from $TOKEN.
+
+    Args:
+        needs_id: Whether the dataset and the purpose could select another grant.
+    """
+    selector = {"dataset": grant.request.dataset_name, "purpose": grant.request.purpose}
+    header = f"Concordat-Purpose: {grant.request.purpose}"
+    if needs_id:
+        selector["grant_id"] = grant.grant_id.hex()
+        header = f"Concordat-Grant: {grant.grant_id.hex()}"
     if dataset.offer.delivery != "nodes" or dataset.is_access_log:
         return {}
     if dataset.service is not None:
@@ -39,10 +50,11 @@ def build_example_requests(grant: Grant, dataset: Dataset, node_url: str) -> dic
         if not harmless:
             return {}
         operation = min(harmless, key=lambda each: (each.effect == "write", each.method != "GET"))
-        return {"call": _build_call(grant, dataset.service, operation, node_url)}
+        url = f"{node_url}/v1/services/{grant.request.dataset_name}"
+        return {"call": _build_call(dataset.service, operation, url, header)}
 
     def post(path: str, **members: object) -> str:
-        body = json.dumps({"grant_id": grant.grant_id.hex(), "case": "TEST-1", **members})
+        body = json.dumps({**selector, "case": "TEST-1", **members})
         return _format_curl(node_url + path, [("-H", f"Content-Type: {_JSON}"), ("-d", body)])
 
     commands = {
@@ -75,9 +87,8 @@ def _is_harmless(operation: Operation) -> bool:
     return all(map(_HARMLESS.fullmatch, texts))
 
 
-def _build_call(grant: Grant, service: Service, operation: Operation, node_url: str) -> str:
-    url = f"{node_url}/v1/services/{grant.request.dataset_name}"
-    options: list[tuple[str, ...]] = [("-H", f"Concordat-Grant: {grant.grant_id.hex()}")]
+def _build_call(service: Service, operation: Operation, url: str, header: str) -> str:
+    options: list[tuple[str, ...]] = [("-H", header)]
     if operation.effect == "write":
         options.append(("-H", "Idempotency-Key: TEST-1"))
     if service.protocol == "soap":

@@ -13,13 +13,13 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
-from node.web.handlers.scope import check_may_use, get_visible_grant
+from node.web.handlers.scope import get_visible_grant
 from node.web.tokens import Token
 
 CATCH_UP_S = 5.0
 """Timeout of the read barrier."""
 
-POSSIBLY_STALE_PROBLEMS = ("not-found", "denied", "outside-scope")
+POSSIBLY_STALE_PROBLEMS = ("not-found", "denied", "outside-scope", "grant-required")
 """Problems that may only mean that this node lags behind the ledger."""
 
 Result = TypeVar("Result")
@@ -77,24 +77,6 @@ def is_invalid(department: DepartmentContext, grant: Grant) -> bool:
     """Return True if a grant allows no exchange now, as far as this node knows."""
     view, now_ms = department.node.executed_view(), department.node.ledger_clock.now_ms()
     return find_grant_refusal(view, grant, time_ms=now_ms) is not None
-
-
-async def get_usable_grant(department: DepartmentContext, token: Token, prefix: str) -> Grant:
-    """Return the grant with an ID or ID prefix, valid or not, that a token may request data under.
-
-    Raises:
-        Problem: There is no such grant, or it is not for this token.
-    """
-
-    def read() -> Grant:
-        grant_id = resolve_id(department, prefix, what="grant", token=token)
-        grant = get_grant(department.node.executed_view(), bytes.fromhex(grant_id))
-        if grant is None:
-            raise Problem("not-found", f"there is no grant {grant_id}")
-        check_may_use(department.name, token, grant)
-        return grant
-
-    return await read_with_catch_up(department, read, lambda grant: is_invalid(department, grant))
 
 
 async def resolve_grant_id(

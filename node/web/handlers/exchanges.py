@@ -11,12 +11,13 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.spool import ResultDiscarded
 from node.system.threads import in_thread
-from node.web.handlers.catch_up import catch_up, get_usable_grant, retry_if_amended
+from node.web.handlers.catch_up import catch_up, retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_choice import GrantSelector, choose_grant
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
-from node.web.handlers.scope import check_is_table, check_may_use
+from node.web.handlers.scope import check_may_use
 from node.web.tokens import Token
 
 PAGE_CHUNKS = 16
@@ -33,12 +34,14 @@ async def create_exchange(
     """Fetch data under a grant. This node verifies the data against its certified receipt."""
     if dry_run:
         await catch_up(department)  # no provider is asked that would know of a newer version
-    grant_state = await get_usable_grant(department, token, payload.grant_id)
-    payload.grant_id = grant_state.grant_id.hex()
-    check_is_table(department.node.executed_view(), grant_state)
+    fields = tuple(payload.fields or ())
+    selector = GrantSelector(
+        payload.dataset, payload.grant_id, payload.purpose, fields, payload.query
+    )
+    grant_state = await choose_grant(department, token, selector)
     if dry_run:
         try:
-            return _dry_run(department, token, payload)
+            return _dry_run(department, token, grant_state, payload)
         except QueryRefused as error:
             return DryRunResult(
                 allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
@@ -51,7 +54,7 @@ async def create_exchange(
             purpose=payload.purpose or grant.request.purpose,
             case=payload.case,
             query=payload.query,
-            fields=None if payload.fields is None else tuple(payload.fields),
+            fields=fields or None,
             actor=token.name,
             official=payload.actor or "",
             application=token.application,
@@ -139,6 +142,7 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
     chunks = [received.read_chunk(number) for number in range(start, stop)]
     return ExchangeResult(
         exchange_id=received.exchange_id.hex(),
+        grant_id=received.authorization.grant_id.hex(),
         fields=list(chunks[0].fields),
         rows=[list(row) for chunk in chunks for row in chunk.rows],
         receipt_record=received.receipt.record_id.hex(),
@@ -151,7 +155,7 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
 
 
 def _dry_run(
-    department: DepartmentContext, token: Token, payload: ExchangeRequestBody
+    department: DepartmentContext, token: Token, grant_state: Grant, payload: ExchangeRequestBody
 ) -> DryRunResult:
     """Predict the provider's decision from the query and this node's copy of the ledger.
 
@@ -159,8 +163,6 @@ def _dry_run(
         QueryRefused: The query is not valid for this grant.
     """
     view = department.node.executed_view()
-    grant_state = get_grant(view, bytes.fromhex(payload.grant_id))
-    assert grant_state is not None
     now_ms = department.node.ledger_clock.now_ms()
     request = ExchangeRequest(
         version=1,

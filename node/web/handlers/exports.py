@@ -6,11 +6,12 @@ from node.gateway.exchange.consumer.client import DataRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.export_jobs import ExportJob, ExportKeyReused, UnknownExport
 from node.gateway.exchange.errors import ExchangeRefused
-from node.web.handlers.catch_up import catch_up, get_usable_grant
+from node.web.handlers.catch_up import catch_up
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_choice import GrantSelector, choose_grant
 from node.web.handlers.problems import Problem, explain_failure, refusal_problem
 from node.web.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
-from node.web.handlers.scope import check_is_table, check_may_use
+from node.web.handlers.scope import check_may_use
 from node.web.tokens import Token
 
 
@@ -22,15 +23,21 @@ async def start_export(
 ) -> ExportJob:
     """Start a job, or return the one with the same idempotency key. Raises Problem."""
     await catch_up(department)  # an outdated version would fail the job after it has started
-    grant = await get_usable_grant(department, token, payload.grant_id)
-    check_is_table(department.node.executed_view(), grant)
     since = {} if payload.since is None else {"since": payload.since}
+    query = {"all": True, "format": payload.format, **since}
+    fields = tuple(payload.fields or ())
+    owner = derive_owner(token.application, token.name)
+    earlier_id = department.export_jobs.find_grant_id(owner, idempotency_key)
+    selector = GrantSelector(
+        payload.dataset, payload.grant_id, payload.purpose, fields, query, earlier_id
+    )
+    grant = await choose_grant(department, token, selector)
     request = DataRequest(
         grant_id=grant.grant_id,
         purpose=payload.purpose or grant.request.purpose,
         case=payload.case,
-        query={"all": True, "format": payload.format, **since},
-        fields=tuple(payload.fields or grant.request.fields),
+        query=query,
+        fields=fields or grant.request.fields,
         actor=token.name,
         official=payload.actor or "",
         application=token.application,

@@ -58,6 +58,17 @@ PROBLEMS: dict[str, ErrorCode] = {
         "The token is limited to other datasets.",
         "Ask for a token whose scope includes this dataset.",
     ),
+    "grant-required": Denied(
+        "The caller has no grant on this dataset.",
+        "Have a steward request one with `concordat grant request`, or add the application to an "
+        "existing one with `concordat grant amend`.",
+    ),
+    "ambiguous-grant": InvalidRequest(
+        "The node does not choose between grants with different terms, even if some have ended.",
+        "Name the purpose (`purpose`, `--purpose` or the header Concordat-Purpose), or the grant's "
+        "ID instead of the dataset (`grant_id` or the header Concordat-Grant).",
+        status=409,
+    ),
     "not-found": InvalidRequest(
         "The requested resource does not exist.", "Check the URL or ID.", status=404
     ),

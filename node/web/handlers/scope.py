@@ -63,11 +63,10 @@ def check_may_use(consumer: str, token: Token, grant: Grant) -> None:
         raise Problem("denied", detail, code="application-not-granted")
 
 
-def check_is_table(view: View, grant: Grant) -> None:
-    """Raise Problem if a grant is for a service, which can be neither queried nor exported."""
-    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-    if dataset is not None and dataset.service is not None:
-        name = grant.request.dataset_name
+def check_is_table(dataset: Dataset) -> None:
+    """Raise Problem for a service, which can be neither queried nor exported."""
+    if dataset.service is not None:
+        name = f"{dataset.publisher}/{dataset.offer.name}"
         detail = f"{name} is a service, not a table: call it at /v1/services/{name}"
         raise Problem("invalid-request", detail)
 

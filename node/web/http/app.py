@@ -11,7 +11,7 @@ from node.errors import StatsNotReady, Unavailable
 from node.replication.runtime.node import Node
 from node.system import tracing
 from node.web.handlers.problems import Problem
-from node.web.handlers.service_grants import XRoadIndex
+from node.web.handlers.service_lookup import XRoadIndex
 from node.web.http.exception_handlers import (
     handle_http_exception,
     handle_problem,

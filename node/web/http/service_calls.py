@@ -7,13 +7,15 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import closing
 from urllib.parse import quote
 
+import msgspec
 from fastapi import Request, Response
 from starlette.responses import StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
-from node.gateway.exchange.consumer.client import CallRequest
+from contracts.vocabularies import TermName
+from node.gateway.exchange.consumer.client import CallRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
 from node.gateway.exchange.errors import ExchangeRefused
@@ -24,8 +26,8 @@ from node.gateway.protocols.rest import remove_base_path
 from node.web.handlers.catch_up import retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_choice import GrantSelector, choose_grant
 from node.web.handlers.problems import Problem, refusal_problem
-from node.web.handlers.service_grants import find_call_grant
 from node.web.http.authorization import get_department
 from node.web.http.downloads import stream_download
 from node.web.tokens import Token
@@ -106,16 +108,16 @@ async def call_service(
     if parsed.xroad:
         case, official = parsed.xroad.case, parsed.xroad.official
     department = get_department(request)
-    named = get_header(request, "Concordat-Grant")
-    grant = await find_call_grant(department, token, dataset, named, parsed.operation.name)
     write_headers = {}
     if parsed.operation.effect == "write":
         write_headers["Idempotency-Key"] = _get_idempotency_key(request)
+    key = write_headers.get("Idempotency-Key")
+    grant = await _choose_call_grant(request, token, dataset, parsed.operation.name, key)
 
     async def send(grant: Grant) -> DataResponse:
         call_request = CallRequest(
             grant_id=grant.grant_id,
-            purpose=grant.request.purpose,
+            purpose=_get_purpose(request) or grant.request.purpose,
             case=get_header(request, "Concordat-Case") or case,
             actor=token.name,
             official=get_header(request, "Concordat-Official") or official,
@@ -144,6 +146,34 @@ async def call_service(
     added = {**(headers or {}), **write_headers, **_report_changes(request, parsed, received)}
     response.raw_headers += [(name.lower().encode(), text.encode()) for name, text in added.items()]
     return response
+
+
+async def _choose_call_grant(
+    request: Request, token: Token, dataset: Dataset, operation: str, key: str | None
+) -> Grant:
+    department, owner = get_department(request), derive_owner(token.application, token.name)
+    selector = GrantSelector(
+        dataset=f"{dataset.publisher}/{dataset.offer.name}",
+        grant_id=get_header(request, "Concordat-Grant"),
+        purpose=_get_purpose(request),
+        fields=(operation,),
+        earlier_id=department.writes.find_grant_id(owner, key) if key else None,
+    )
+    grant = await choose_grant(department, token, selector)
+    if grant.status == "approved" and operation not in grant.request.fields:
+        command = f"concordat grant amend {grant.grant_id.hex()[:16]} --add-field {operation}"
+        detail = f"the grant lacks this operation. Your steward can ask for it with: {command}"
+        raise Problem("denied", detail, code="field-not-granted")
+    return grant
+
+
+def _get_purpose(request: Request) -> str | None:
+    purpose = get_header(request, "Concordat-Purpose")
+    try:
+        return msgspec.convert(purpose, TermName) if purpose else None
+    except msgspec.ValidationError:
+        detail = "Concordat-Purpose must be a term, such as dpv:ServiceProvision"
+        raise Problem("invalid-call", detail) from None
 
 
 def _get_idempotency_key(request: Request) -> str:
@@ -191,6 +221,7 @@ def _build_response(
         *((name.encode(), value.encode("latin-1")) for name, value in head.headers),
         *([(b"content-length", str(size_bytes).encode())] if has_body else []),
         (b"concordat-exchange", received.exchange_id.hex().encode()),
+        (b"concordat-grant", received.authorization.grant_id.hex().encode()),
         (b"concordat-receipt", received.receipt.record_id.hex().encode()),
         (b"x-accel-buffering", b"no"),
         _SANDBOX,

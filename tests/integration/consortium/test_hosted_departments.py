@@ -216,6 +216,11 @@ def test_hosted_departments_exchange_data_with_members_and_each_other(cluster: C
     assert count_rows(cluster, "health", from_hosted) == 3
     assert count_rows(cluster, CONSUMER, to_hosted, "mine") == 3
     assert count_rows(cluster, CONSUMER, between) == 3
+    body = {"dataset": f"{PROVIDER}/lines", "case": "a case", "query": {"all": True}}
+    for consumer in ("health", CONSUMER):
+        client = cluster[consumer].client("app")
+        chosen = client.post("/v1/exchanges", body)["grant_id"]
+        assert client.get(f"/v1/grants/{chosen}")["consumer"] == consumer
 
 
 def test_hosted_department_tokens_see_only_its_own_data(cluster: Cluster) -> None:

@@ -102,7 +102,7 @@ def test_call_finds_a_new_service_and_a_new_grant(
         path = "/v1/services/registry/persons/persons/SYN-0007"
         lag_until_read_barrier(nodes[SECOND_DESK].node, monkeypatch)
         await services.publish_service(nodes[FIRST])
-        assert (await caller.send("GET", path)).json()["code"] == "field-not-granted"
+        assert (await caller.send("GET", path)).headers["Concordat-Error"] == "grant-required"
 
         lag_until_read_barrier(nodes[SECOND_DESK].node, monkeypatch)
         await services.grant_service(nodes[FIRST], nodes[DESK])

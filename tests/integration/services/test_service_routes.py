@@ -55,11 +55,12 @@ async def errors_are_marked_and_never_reach_the_service(harness: ServicePair) ->
     other_scope = bearer(add_token(harness.pair, services.APPLICATION, "registry/other"))
     for method, url, headers, expected in (
         ("GET", BASE + PERSON_PATH, {"Authorization": ""}, (401, "no-token")),
-        ("GET", BASE + PERSON_PATH, other_application, (403, "field-not-granted")),
+        ("GET", BASE + PERSON_PATH, other_application, (403, "grant-required")),
         ("GET", BASE + PERSON_PATH, other_scope, (403, "outside-scope")),
         ("POST", f"{BASE}{PERSON_PATH}/notices", {}, (403, "field-not-granted")),
         ("GET", f"{BASE}{PERSON_PATH}%2Fcertificate", {}, (400, "invalid-call")),
         ("GET", BASE + PERSON_PATH, {"Concordat-Case": "x" * 201}, (400, "invalid-call")),
+        ("GET", BASE + PERSON_PATH, {"Concordat-Purpose": "a b"}, (400, "invalid-call")),
         ("GET", f"{BASE}/admin", {}, (404, "unknown-operation")),
         ("GET", f"{BASE}%2Fpersons/SYN-0007", {}, (404, "not-found")),
         ("GET", "/v1/services/registry/%C3%A9", {}, (404, "not-found")),
@@ -79,10 +80,10 @@ async def password_is_accepted_only_for_calls_and_not_from_web_pages(harness: Se
         assert (await get(BASE + PERSON_PATH, auth=auth, headers=headers)).status_code == 401
 
 
-async def grant_is_named_only_if_several_are_valid(harness: ServicePair) -> None:
+async def named_grant_overrides_the_choice(harness: ServicePair) -> None:
     pair, url = harness.pair, BASE + PERSON_PATH
     second = await services.grant_service(pair.provider, pair.consumer, ["get_person"])
-    assert second.hex()[:16] in (await harness.http.get(url)).json()["detail"]
+    assert (await harness.http.get(url)).headers["Concordat-Grant"] == harness.grant_id.hex()
     named = {"Concordat-Grant": second.hex()[:16]}
     assert (await harness.http.get(url, headers=named)).json() == PERSON
     await harness.revoke(second)
@@ -139,7 +140,7 @@ def test_unmodified_clients_call_a_service(tmp_path: Path) -> None:
         responses_are_unchanged,
         errors_are_marked_and_never_reach_the_service,
         password_is_accepted_only_for_calls_and_not_from_web_pages,
-        grant_is_named_only_if_several_are_valid,
+        named_grant_overrides_the_choice,
         clients_return_the_errors_of_the_service,
         xroad_id_cannot_be_captured,
         download_stops_when_its_grant_is_revoked,

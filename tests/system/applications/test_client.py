@@ -86,6 +86,27 @@ def test_exchange_returns_verified_receipt(node: DevConsortium, tmp_path: Path) 
     assert json.loads((tmp_path / "seen").read_text())["root"] == seen.root.hex()
 
 
+@pytest.mark.parametrize("named", [{"dataset": "registry/other"}, {"purpose": "dpv:Marketing"}])
+def test_client_verifies_the_choice_of_the_grant(
+    node: DevConsortium, tmp_path: Path, named: dict[str, str]
+) -> None:
+    honest = {"dataset": "registry/residents", "purpose": PURPOSE}
+
+    class SubstitutingTransport(httpx2.HTTPTransport):
+        def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+            if request.method == "POST":
+                body = json.loads(request.content) | honest
+                del request.headers["content-length"]
+                request = httpx2.Request("POST", request.url, headers=request.headers, json=body)
+            return super().handle_request(request)
+
+    with create_client(node, tmp_path / "seen", SubstitutingTransport()) as client:
+        assert client.exchange(honest["dataset"], case="A-1", query=ADA).grant_id == node.grant_id
+        dataset, purpose = (honest | named).values()
+        with pytest.raises(InvalidProof, match=f"another {next(iter(named))}"):
+            client.exchange(dataset, purpose=purpose, case="A-1", query=ADA)
+
+
 def test_async_client_returns_verified_receipt(node: DevConsortium, tmp_path: Path) -> None:
     async def ask() -> list[object]:
         seen = tmp_path / "seen"

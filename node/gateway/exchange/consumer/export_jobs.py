@@ -117,6 +117,13 @@ class ExportJobs:
             self.delete(job)
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    def find_grant_id(self, owner: str, key: str | None) -> bytes | None:
+        """Return the grant of the owner's job with this idempotency key, or None."""
+        for job in self._jobs.values():
+            if key is not None and (job.owner, job.idempotency_key) == (owner, key):
+                return job.request.grant_id
+        return None
+
     def start(self, request: DataRequest, idempotency_key: str | None) -> ExportJob:
         """Start a job, or return the owner's job with this key unless it has failed.
 

@@ -89,6 +89,11 @@ class WriteSender:
             first_ledger_id, consumer=self._department, owner=owner, key=key
         )
 
+    def find_grant_id(self, owner: str, key: str) -> bytes | None:
+        """Return the grant of an earlier write with this key, unless it may be sent again."""
+        write = self._get_local(self.derive_blinding(owner, key))
+        return None if write is None or write.may_repeat else write.request.grant_id
+
     async def find(self, blinding: bytes) -> WriteState | None:
         """Return a write's current, certified state, or None if it has no request so far.
 

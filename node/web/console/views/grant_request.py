@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
 
+from contracts.application_grants import list_application_grants
 from contracts.catalogue import Field, get_dataset
 from contracts.grants import (
     Grant,
@@ -203,7 +204,10 @@ def _build_examples(
     dataset = get_grant_dataset(view, grant)
     url = ctx.request.url
     public_url = ctx.department.node.config.console.public_url.rstrip("/")
-    return build_example_requests(grant, dataset, public_url or f"{url.scheme}://{url.netloc}")
+    node_url = public_url or f"{url.scheme}://{url.netloc}"
+    grants = list_application_grants(view, grant.consumer, grant.request.dataset_name, None)
+    similar = [each.grant_id for each in grants if each.request.purpose == grant.request.purpose]
+    return build_example_requests(grant, dataset, node_url, needs_id=similar != [grant.grant_id])
 
 
 def _field_rows(

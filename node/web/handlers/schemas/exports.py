@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, Field
 
 from node.web.handlers.schemas.sharing import (
+    DatasetName,
     ExchangeFailure,
     FieldName,
     Hex32,
@@ -21,14 +22,16 @@ class ExportRequestBody(RequestModel):
     """A request for all rows that a grant covers, as one file.
 
     Attributes:
-        grant_id: The ID, or an unambiguous prefix.
-        purpose: Null means the grant's. If it is given, a grant for another purpose is denied.
+        dataset: As publisher/name. The node chooses the application's grant on it.
+        grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
+        purpose: Selects among the grants. A grant for another purpose is denied.
         fields: Null means all granted fields.
         since: A value of the dataset's change column. Exports only the rows changed since then.
         actor: Pseudonym of the acting official or system. Null means the application itself.
     """
 
-    grant_id: ShortId
+    dataset: DatasetName | None = None
+    grant_id: ShortId | None = None
     purpose: TermName | None = None
     case: str = Field(min_length=1, max_length=200)
     format: Literal["parquet", "csv"]

@@ -22,6 +22,8 @@ from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
 from node.gateway.exchange.vault.restore_state import VaultGap
 
+_DATASET = r"^[a-z0-9-]{1,64}/[a-z0-9-]{1,64}$"
+
 PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",
     r"^[0-9a-f]{128}$": "128 lower-case hexadecimal digits",
@@ -39,6 +41,7 @@ PATTERN_DESCRIPTIONS = {
     r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$": "a date, such as 2027-01-31",
     r"^[+-](?:0[0-9]|1[0-4]):[0-5][0-9]$": "a UTC offset, such as +08:00",
     f"^{LANGUAGE_TAG_PATTERN}$": "a language tag, such as en, zh-Hans or de-CH",
+    _DATASET: "a dataset as publisher/name, such as registry/residents",
     r"^([0-9a-f]{2}){0,64}$": "the Concordat-Next header of the previous response",
     r"^[\x20-\x7e]{1,64}$": "1 to 64 printable ASCII characters",
     r"^https://[!-~]+$": "a URL that begins with https://",
@@ -55,6 +58,7 @@ ShortId = Annotated[str, Field(pattern=_SHORT)]
 """An ID or a prefix of one (`node.web.handlers.id_resolution`)."""
 
 Name = Annotated[str, Field(pattern=_NAME)]
+DatasetName = Annotated[str, Field(pattern=_DATASET)]
 TermName = Annotated[str, Field(pattern=_TERM)]
 FieldName = Annotated[str, Field(pattern=_FIELD)]
 Expression = Annotated[str, Field(max_length=500)]
@@ -446,14 +450,16 @@ class ExchangeRequestBody(RequestModel):
     """A request for data under a grant.
 
     Attributes:
-        grant_id: The ID, or an unambiguous prefix.
-        purpose: Null means the grant's. If it is given, a grant for another purpose is denied.
+        dataset: As publisher/name. The node chooses the application's grant on it.
+        grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
+        purpose: Selects among the grants. A grant for another purpose is denied.
         query: See docs/reference/http-api.md.
         fields: Null means all granted fields.
         actor: Pseudonym of the acting official or system. Null means the application itself.
     """
 
-    grant_id: ShortId
+    dataset: DatasetName | None = None
+    grant_id: ShortId | None = None
     purpose: TermName | None = None
     case: str = Field(min_length=1, max_length=200)
     query: dict[str, Any] = Field(default_factory=dict)
@@ -692,6 +698,7 @@ class ExchangeResult(BaseModel):
     """
 
     exchange_id: Hex32
+    grant_id: Hex32
     fields: list[str]
     rows: list[list[str | int | bool | None]]
     receipt_record: Hex32

@@ -13,7 +13,7 @@ from fastapi import APIRouter, Request, Response
 from contracts.services import Method
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.problems import Problem
-from node.web.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
+from node.web.handlers.service_lookup import XRoadIndex, ambiguous_xroad_id, get_service
 from node.web.http.authorization import App, DepartmentDep
 from node.web.http.routes.soap import get_wsdl
 from node.web.http.service_calls import call_service, get_header, parse_call, read_request

@@ -10,7 +10,7 @@ from node.gateway.protocols.messages import CallRefused
 from node.gateway.protocols.xml import InvalidXml
 from node.web.handlers.problems import Problem
 from node.web.handlers.service_files import get_description_file
-from node.web.handlers.service_grants import XRoadIndex, ambiguous_xroad_id
+from node.web.handlers.service_lookup import XRoadIndex, ambiguous_xroad_id
 from node.web.http.admission import XROAD_SOAP_PATH
 from node.web.http.authorization import App, DepartmentDep
 from node.web.http.service_calls import call_service, get_header, parse_call, read_request

@@ -119,7 +119,7 @@ def test_invalid_json_is_explained(tmp_path: Path) -> None:
             ('{"case": "A", "case": "B"}', "repeats the member 'case'"),
             ("[" * 40 + "]" * 40, "nested too deeply"),
             (json.dumps(EXCHANGE | {"dry_run": True}), "this belongs in the URL, as ?dry_run="),
-            ("", "body.grant_id"),
+            ("", "body.case"),
         ):
             response = await client.post("/v1/exchanges", content=body)
             assert response.status_code == 422
@@ -145,7 +145,7 @@ def test_token_revoked_during_an_exchange_gets_no_rows(
         assert "personal data" not in response.text
 
     grant = Mock(grant_id=bytes(32), consumer="housing", request=Mock(applications=("app",)))
-    monkeypatch.setattr(exchanges, "get_usable_grant", AsyncMock(return_value=grant))
+    monkeypatch.setattr(exchanges, "choose_grant", AsyncMock(return_value=grant))
     monkeypatch.setattr(exchanges, "_get_page", page)
     monkeypatch.setattr(Consumer, "exchange", exchange)
     run_as_app(tmp_path, test)

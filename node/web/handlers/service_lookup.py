@@ -1,23 +1,19 @@
-"""Finds the service and the grant of a call, which an unmodified client does not name."""
+"""Finds the service of a call, by its name or by its X-Road identifier."""
 
 import asyncio
 import time
 from functools import partial
 
+from contracts.application_grants import list_application_grants
 from contracts.catalogue import Dataset, get_dataset
-from contracts.grants import Grant, find_grant_refusal, get_grant
-from contracts.state import consumer_grants_list
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
-from node.web.handlers.catch_up import is_invalid, read_with_catch_up
+from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.id_resolution import resolve_id
+from node.web.handlers.grant_choice import get_named_grant
 from node.web.handlers.problems import Problem
-from node.web.handlers.scope import check_may_use, check_scope, may_see_grant
+from node.web.handlers.scope import check_scope
 from node.web.tokens import Token
-
-RECENT_GRANTS_MAX = 128
-"""Only this many of a department's latest grants on a service are found without being named."""
 
 XROAD_INDEX_AGE_S_MAX = 10.0
 """Time after which the catalogue is scanned again for X-Road identifiers, if the ledger grew."""
@@ -33,81 +29,14 @@ def get_service(department: DepartmentContext, token: Token, provider: str, name
     return dataset
 
 
-def list_grants(
-    department: DepartmentContext, token: Token, dataset: Dataset, named: str
-) -> list[Grant]:
-    """Return the grants on a service that a token may use, valid or not, newest first.
-
-    Args:
-        named: The ID or ID prefix of the only grant to consider, or empty.
-
-    Raises:
-        Problem: The named grant does not exist, or is not for this token.
-    """
-    node = department.node
-    provider = dataset.publisher
-    name = dataset.offer.name
-    view = node.executed_view()
-    if named:
-        grant_id = resolve_id(department, named, what="grant", token=token)
-        grant = get_grant(view, bytes.fromhex(grant_id))
-        if grant is None:
-            raise Problem("not-found", f"there is no grant {grant_id}")
-        check_may_use(department.name, token, grant)
-        return [grant] if grant.request.dataset_name == f"{provider}/{name}" else []
-    list_key = consumer_grants_list(department.name, provider, name)
-    grant_ids = node.view().list_items(list_key).latest(RECENT_GRANTS_MAX)
-    grants = (get_grant(view, grant_id) for grant_id in grant_ids)
-    return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
-
-
-async def find_call_grant(
-    department: DepartmentContext, token: Token, dataset: Dataset, named: str, operation: str
-) -> Grant:
-    """Return the grant for a call. Raises the same as `list_grants` and `select_grant`."""
-    service = f"{dataset.publisher}/{dataset.offer.name}"
-
-    def read() -> Grant:
-        grants = list_grants(department, token, dataset, named)
-        return select_grant(department.node, grants, service, operation)
-
-    return await read_with_catch_up(department, read, lambda grant: is_invalid(department, grant))
-
-
-def select_grant(node: Node, grants: list[Grant], service: str, operation: str) -> Grant:
-    """Return the only valid grant that covers an operation of `service` (provider/name).
-
-    If none is valid, return the one that most likely was meant. The provider then decides, and
-    records its denial.
-
-    Raises:
-        Problem: No grant covers the operation, or several valid ones do.
-    """
-    covering = [grant for grant in grants if operation in grant.request.fields]
-    if not covering:
-        detail = f"no grant for this token covers the operation {operation}"
-        command = f"request {service} --application NAME --purpose TERM --legal-basis TERM --field"
-        if approved := [grant for grant in grants if grant.status == "approved"]:
-            command = f"amend {approved[0].grant_id.hex()[:16]} --add-field"
-        detail += (
-            ". Your steward can ask the provider for it with: "
-            f"concordat grant {command} {operation}"
-        )
-        raise Problem("denied", detail, code="field-not-granted")
-    view = node.executed_view()
-    now_ms = node.ledger_clock.now_ms()
-    valid = [grant for grant in covering if find_grant_refusal(view, grant, time_ms=now_ms) is None]
-    if len(valid) > 1:
-        choices = ", ".join(
-            f"{each.grant_id.hex()[:16]} ({each.request.purpose})" for each in valid
-        )
-        detail = f"several grants cover {operation}; name one in Concordat-Grant: {choices}"
-        raise Problem("invalid-call", detail)
-    return valid[0] if valid else max(covering, key=_was_approved)
-
-
-def _was_approved(grant: Grant) -> bool:
-    return grant.status not in ("requested", "refused")
+def _was_granted(department: DepartmentContext, token: Token, dataset: Dataset, named: str) -> bool:
+    """Return whether a token has or had a grant on a service, unless it names another service's."""
+    name = f"{dataset.publisher}/{dataset.offer.name}"
+    if named and get_named_grant(department, token, named).request.dataset_name != name:
+        return False
+    view = department.node.executed_view()
+    grants = list_application_grants(view, department.name, name, token.application)
+    return token.covers(name) and bool(grants)
 
 
 class XRoadIndex:
@@ -153,7 +82,7 @@ class XRoadIndex:
             dataset
             for dataset in (get_dataset(view, *name) for name in self._names.get(xroad_id, ()))
             if dataset and dataset.service and dataset.service.xroad_id == xroad_id
-            if any(map(_was_approved, list_grants(department, token, dataset, named_grant)))
+            if _was_granted(department, token, dataset, named_grant)
         ]
 
     async def _refresh(self, node: Node) -> None:

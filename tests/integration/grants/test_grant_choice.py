@@ -1,0 +1,290 @@
+"""An application names a dataset, and its node chooses the grant, for every kind of request."""
+
+import asyncio
+import base64
+import secrets
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import pytest
+from concordat_client import InvalidProof
+from concordat_client.receipts import verify_grant_request
+from msgspec.structs import replace
+from support import services
+from support.api_caller import Caller
+from support.grants import grant_seen_by
+from support.node_pair import PURPOSE, Pair, catch_up
+from support.service_pair import run_with_service
+
+from contracts import application_grants
+from contracts.calendars import DAY_MS
+from contracts.emergencies import EmergencyConfirm, EmergencyStart
+from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantReply, GrantRequest
+from contracts.limits import Limits
+from contracts.row_filters import RowCondition
+from ledger.codec import Format
+from node.admin.dev import _submit
+
+OTHER_PURPOSE = "dpv:ServiceProvision"
+TABLE_REQUESTS: dict[str, tuple[str, dict[str, Any]]] = {
+    "lookup": ("/v1/exchanges", {"query": {"where": {"id_number": "SYN-0001"}}}),
+    "batch": ("/v1/exchanges", {"query": {"where": {"id_number": {"in": ["SYN-0001", "X"]}}}}),
+    "search": ("/v1/exchanges", {"query": {"where": {"registered": True}, "limit": 1}}),
+    "export": ("/v1/exports", {"format": "csv"}),
+}
+CALLS: dict[str, tuple[str, str, Any]] = {
+    "read": ("GET", "/persons/SYN-0007", None),
+    "write": ("POST", "/persons/SYN-0007/notices", {}),
+}
+
+
+@dataclass
+class Application:
+    """A new application of the consumer, which uses either the table or the service."""
+
+    pair: Pair
+    caller: Caller
+    kinds: tuple[str, ...] = tuple(TABLE_REQUESTS)
+    name: str = field(default_factory=lambda: f"app-{secrets.token_hex(4)}")
+
+    def __post_init__(self) -> None:
+        self.create_token()
+
+    def create_token(self, **restrictions: Any) -> None:
+        self.caller.secret = self.pair.consumer.tokens.add(
+            name=f"token-{secrets.token_hex(4)}",
+            role="app",
+            expires_at_ms=2**50,
+            application=self.name,
+            **restrictions,
+        )
+
+    def build_terms(self, **changes: Any) -> GrantRequest:
+        terms = grant_seen_by(self.pair.consumer, self.pair.grant_id).request
+        if "read" in self.kinds:
+            operations = tuple(sorted(services.OPERATION_NAMES))
+            terms = replace(terms, dataset=services.DATASET, fields=operations, modes=("call",))
+        return replace(terms, **{"applications": (self.name,)} | changes)
+
+    async def request(self, **changes: Any) -> bytes:
+        return await _submit(self.pair.consumer, "grant.request", self.build_terms(**changes), None)
+
+    async def decide(self, kind: str, body: Format) -> None:
+        await _submit(self.pair.provider, kind, body, None)
+        await catch_up(self.pair)
+
+    async def grant(self, **changes: Any) -> bytes:
+        grant_id = await self.request(**changes)
+        await self.decide("grant.approve", GrantApprove(grant_id, 1))
+        return grant_id
+
+    async def amend(self, grant_id: bytes, **changes: Any) -> None:
+        amendment = GrantAmend(grant_id, self.build_terms(**changes))
+        await _submit(self.pair.consumer, "grant.amend", amendment, None)
+        await self.decide("grant.approve", GrantApprove(grant_id, 2))
+
+    async def revoke(self, grant_id: bytes) -> None:
+        await self.decide("grant.revoke", GrantDecision(grant_id, "ended"))
+
+    async def send(self, kind: str, key: str = "", **named: Any) -> httpx2.Response:
+        headers = {"Idempotency-Key": key} if key else {}
+        if kind in CALLS:
+            method, path, body = CALLS[kind]
+            headers |= {f"Concordat-{name.removesuffix('_id')}": named[name] for name in named}
+            url = f"/v1/services/registry/{services.DATASET}{path}"
+            return await self.caller.send(method, url, json=body, headers=headers)
+        path, body = TABLE_REQUESTS[kind]
+        body = {"dataset": "registry/residents", "case": "A-1"} | body | named
+        response = await self.caller.send("POST", path, json=body, headers=headers)
+        while response.json().get("state") in ("preparing", "transferring"):
+            await asyncio.sleep(0.005)
+            response = await self.caller.send("GET", f"{path}/{response.json()['export_id']}")
+        return response
+
+    async def get_outcome(self, kind: str, **named: Any) -> bytes | str:
+        """Return the ID of the grant under which a request was served, or the error code."""
+        response = await self.send(kind, **named)
+        if kind in CALLS and response.is_success:
+            return bytes.fromhex(response.headers["Concordat-Grant"])
+        body = response.json()
+        if error := body if response.is_error else body.get("error"):
+            return str(error.get("code") or error["type"].rpartition(":")[2])
+        return bytes.fromhex(body["grant_id"])
+
+    async def expect(self, outcome: bytes | str, **named: Any) -> None:
+        for kind in self.kinds:
+            assert await self.get_outcome(kind, **named) == outcome, kind
+
+
+async def single_grant_is_served_and_denied_as_if_named(app: Application) -> None:
+    await app.expect("grant-required")
+    grant_id = await app.request()
+    await app.expect("grant-not-active")
+    await app.decide("grant.approve", GrantApprove(grant_id, 1))
+    await app.expect(grant_id)
+    await app.expect("purpose-mismatch", purpose=OTHER_PURPOSE)
+    await app.revoke(grant_id)
+    await app.expect("grant-revoked")
+    await app.expect(await app.grant())
+
+
+async def stopped_grant_does_not_give_way_to_another_purpose(app: Application) -> None:
+    first, second = await app.grant(), await app.grant(purpose=OTHER_PURPOSE)
+    candidates = (await app.send(app.kinds[0])).json()["candidates"]
+    assert [each["grant_id"] for each in candidates] == [first.hex(), second.hex()]
+    for action, code in (("suspend", "grant-suspended"), ("revoke", "grant-revoked")):
+        await app.decide(f"grant.{action}", GrantDecision(first, "misuse"))
+        await app.expect("ambiguous-grant")
+        await app.expect(code, purpose=PURPOSE)
+    await app.expect(second, purpose=OTHER_PURPOSE)
+    await app.expect(second, grant_id=second.hex()[:16])
+
+
+async def removal_from_a_grant_counts_as_its_end(app: Application) -> None:
+    first = await app.grant()
+    await app.grant(purpose=OTHER_PURPOSE)
+    await app.amend(first, applications=("another",))
+    await app.expect("ambiguous-grant")
+    await app.expect("application-not-granted", purpose=PURPOSE)
+    assert first.hex()[:16] not in (await app.send(app.kinds[0])).text
+
+
+async def retry_keeps_its_grant(app: Application) -> None:
+    kind = app.kinds[-1]
+    first = await app.grant(limits=Limits(exchanges_max=1))
+    assert await app.get_outcome(kind, key="once") == first
+    second = await app.grant()
+    assert await app.get_outcome(kind) == second
+    await app.grant(purpose=OTHER_PURPOSE)
+    assert await app.get_outcome(kind, key="once") == first
+
+
+async def scope_of_the_token_applies(app: Application) -> None:
+    app.create_token(datasets=("registry/other",))
+    await app.expect("outside-scope")
+
+
+async def grants_that_it_never_had_do_not_count(app: Application) -> None:
+    own = await app.grant()
+    await app.grant(purpose=OTHER_PURPOSE, applications=("another",))
+    _, refused, withdrawn = [await app.request(purpose=OTHER_PURPOSE) for _ in range(3)]
+    await _submit(app.pair.consumer, "grant.withdraw", GrantDecision(withdrawn, "a typo"), None)
+    await app.decide("grant.refuse", GrantReply(refused, "no", 1))
+    assert await app.get_outcome("lookup") == own
+
+
+async def purpose_does_not_settle_other_differences(app: Application) -> None:
+    differences = {
+        "legal_basis": "dpv:LegalObligation",
+        "row_filter": (RowCondition("registered", "=", ("true",)),),
+        "disclosure": "folded",
+    }
+    assert {"purpose", *differences} == set(application_grants.DISTINGUISHING_TERMS)
+    for term, value in differences.items():
+        app = Application(app.pair, app.caller)
+        await app.revoke(await app.grant(**{term: value}))
+        await app.grant()
+        problem = (await app.send("lookup", purpose=PURPOSE)).json()
+        assert f"differ in {term.replace('_', ' ')}" in problem["detail"]
+
+
+async def grant_that_covers_the_request_is_chosen(app: Application) -> None:
+    narrow = await app.grant(fields=("name",), modes=("lookup",))
+    wide = await app.grant()
+    assert await app.get_outcome("lookup") == narrow
+    assert await app.get_outcome("lookup", fields=["registered"]) == wide
+    verification = {"where": {"id_number": "SYN-0001", "registered": True}}
+    assert await app.get_outcome("lookup", query=verification) == wide
+    assert await app.get_outcome("export", fields=["name"]) == wide
+    assert await app.get_outcome("lookup", query={"where": 1}) == "query-refused"
+    await app.revoke(wide)
+    assert await app.get_outcome("search") == "grant-revoked"
+
+
+async def ordinary_grant_is_preferred_to_an_emergency(app: Application) -> None:
+    terms = app.build_terms(
+        valid_until_ms=app.pair.consumer.node.clock.now_ms() + DAY_MS,
+        limits=Limits(exchanges_max=5),
+        fields=("born",),
+        modes=("lookup",),
+    )
+    start = EmergencyStart(terms, "a flood")
+    emergency = await _submit(app.pair.consumer, "emergency.start", start, None)
+    await app.decide("emergency.confirm", EmergencyConfirm(emergency))
+    assert await app.get_outcome("lookup") == emergency
+    raw = base64.b64decode((await app.caller.get(f"/v1/records/{emergency.hex()}"))["raw"])
+    assert verify_grant_request(raw, emergency.hex())["dataset"] == "residents"
+    ordinary = await app.grant()
+    with pytest.raises(InvalidProof):
+        verify_grant_request(raw, ordinary.hex())
+    assert await app.get_outcome("lookup") == ordinary
+
+
+async def wrong_names_are_explained(app: Application) -> None:
+    await app.expect("not-found", dataset="registry/resident")
+    for dataset in (None, "residents", "registry/é", f"registry/{services.DATASET}"):
+        await app.expect("invalid-request", dataset=dataset)
+    grant_id = await app.grant()
+    await app.expect("grant-required", dataset="registry/other", grant_id=grant_id.hex())
+
+
+async def replaced_grants_do_not_accumulate(app: Application) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(application_grants, "ENTRIES_MAX", 3)
+        await app.revoke(await app.grant(purpose=OTHER_PURPOSE))
+        for _ in range(3):
+            await app.revoke(await app.grant())
+        current = await app.grant()
+        assert await app.get_outcome("lookup") == "ambiguous-grant"
+        assert await app.get_outcome("lookup", purpose=PURPOSE) == current
+        await app.grant()
+        assert "too many grants" in (await app.send("lookup", purpose=PURPOSE)).text
+
+
+async def every_request_body_with_a_grant_is_covered(app: Application) -> None:
+    document = await app.caller.get("/v1/openapi.json")
+    schemas = document["components"]["schemas"]
+    names = [name for name, schema in schemas.items() if "grant_id" in schema.get("properties", ())]
+    paths = set()
+    for path, methods in document["paths"].items():
+        body = str([operation.get("requestBody") for operation in methods.values()])
+        if "'grant_id'" in body or any(f"/{name}'" in body for name in names):
+            paths.add(path)
+    # Gateways and the portal act on other parties' grants.
+    own = {path for path in paths if not path.startswith(("/v1/reports", "/v1/my-data"))}
+    assert own == {path for path, _ in TABLE_REQUESTS.values()}
+
+
+COMMON_STEPS = (
+    single_grant_is_served_and_denied_as_if_named,
+    stopped_grant_does_not_give_way_to_another_purpose,
+    removal_from_a_grant_counts_as_its_end,
+    retry_keeps_its_grant,
+    scope_of_the_token_applies,
+)
+TABLE_STEPS = (
+    grants_that_it_never_had_do_not_count,
+    purpose_does_not_settle_other_differences,
+    grant_that_covers_the_request_is_chosen,
+    ordinary_grant_is_preferred_to_an_emergency,
+    wrong_names_are_explained,
+    replaced_grants_do_not_accumulate,
+    every_request_body_with_a_grant_is_covered,
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kinds", "steps"),
+    [(tuple(TABLE_REQUESTS), COMMON_STEPS + TABLE_STEPS), (tuple(CALLS), COMMON_STEPS)],
+    ids=["table", "service"],
+)
+def test_node_chooses_the_grant(tmp_path: Path, kinds: tuple[str, ...], steps: Any) -> None:
+    async def scenario(pair: Pair, _: object) -> None:
+        caller = Caller(pair.consumer, "steward")
+        for step in steps:
+            await step(Application(pair, caller, kinds))
+
+    run_with_service(tmp_path, scenario, timeout_s=120)
