@@ -19,10 +19,9 @@ from cli.output import (
     print_wrapped,
     spell_out_terms,
 )
-from cli.terms import resolve_exchange_purpose
+from cli.terms import parse_dataset_or_id, resolve_exchange_purpose
 from cli.write_options import DryRunOption, exit_with_dry_run
 from common.click_help import SectionedGroup
-from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
 from contracts.row_filters import NULL_KEYWORDS
 from contracts.text_formatting import format_count
@@ -44,8 +43,8 @@ def exchange() -> None:
 
 @exchange.command("get")
 @node_options
-@click.argument("grant_id", type=normalize_id)
-@click.option("--purpose", help="The purpose, as `grant list` shows it. Defaults to the grant's.")
+@click.argument("dataset", type=parse_dataset_or_id)
+@click.option("--purpose", help="The purpose, as `grant list` shows it. Selects among grants.")
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -66,7 +65,7 @@ def exchange() -> None:
 def exchange_get(
     url: str,
     token: str | None,
-    grant_id: str,
+    dataset: str,
     purpose: str | None,
     case: str,
     actor: str | None,
@@ -79,18 +78,21 @@ def exchange_get(
 ) -> None:
     """Request data under a grant, with a certified receipt.
 
+    DATASET is PUBLISHER/NAME, for which the node chooses your grant, or the ID of a grant.
+
     \b
-    concordat exchange get $GRANT --case A-17 --where id_number=SYN-000100
-    concordat exchange get $GRANT --case S-3 \\
+    concordat exchange get registry/residents --case A-17 \\
+        --where id_number=SYN-000100
+    concordat exchange get registry/residents --case S-3 \\
         --query '{"where": {"age": {">=": 18}}, "limit": 10}'
     """
     client = connect(url, token)
     query_body = _build_query(where, query, all_rows=all_rows)
     if where:
-        query_body = {"where": _convert_conditions(client, grant_id, query_body["where"])}
+        query_body = {"where": _convert_conditions(client, dataset, query_body["where"])}
     body = {
-        "grant_id": grant_id,
-        "purpose": resolve_exchange_purpose(client, grant_id, purpose) if purpose else None,
+        "dataset" if "/" in dataset else "grant_id": dataset,
+        "purpose": resolve_exchange_purpose(client, dataset, purpose) if purpose else None,
         "case": case,
         "query": query_body,
         "fields": list(names) or None,
@@ -222,12 +224,12 @@ def _build_query(where: tuple[str, ...], query: str | None, *, all_rows: bool) -
     return {"where": conditions}
 
 
-def _convert_conditions(
-    client: Client, grant_id: str, conditions: dict[str, str]
-) -> dict[str, Any]:
+def _convert_conditions(client: Client, dataset: str, conditions: dict[str, str]) -> dict[str, Any]:
     """Convert filter values to their fields' types. The node validates the remaining ones."""
-    grant = client.get(f"/v1/grants/{grant_id}")
-    description = client.get(f"/v1/datasets/{grant['provider']}/{grant['dataset']}/description")
+    if "/" not in dataset:
+        grant = client.get(f"/v1/grants/{dataset}")
+        dataset = f"{grant['provider']}/{grant['dataset']}"
+    description = client.get(f"/v1/datasets/{dataset}/description")
     types = {field["name"]: field["type"] for field in description["fields"]}
 
     def convert(name: str, value: str) -> Any:

@@ -26,10 +26,9 @@ from cli.output import (
     format_option,
 )
 from cli.python_client import connect_python_client
-from cli.terms import resolve_exchange_purpose
+from cli.terms import parse_dataset_or_id, resolve_exchange_purpose
 from common.click_types import ExistingFile
 from common.client import concordat_client
-from common.id_prefix import normalize_id
 from contracts.catalogue import INTEGER
 from contracts.text_formatting import format_count
 
@@ -44,7 +43,7 @@ STAGE_LABELS = {
 
 @click.command("export")
 @node_options
-@click.argument("grant_id", type=normalize_id)
+@click.argument("dataset", type=parse_dataset_or_id)
 @click.option(
     "-o",
     "--output",
@@ -53,7 +52,7 @@ STAGE_LABELS = {
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
     help="The file to create or replace, such as residents.parquet or residents.csv.",
 )
-@click.option("--purpose", help="The purpose, as `grant list` shows it. Defaults to the grant's.")
+@click.option("--purpose", help="The purpose, as `grant list` shows it. Selects among grants.")
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -74,7 +73,7 @@ STAGE_LABELS = {
 def export(
     url: str,
     token: str | None,
-    grant_id: str,
+    dataset: str,
     path: Path,
     purpose: str | None,
     case: str,
@@ -87,24 +86,25 @@ def export(
 ) -> None:
     """Copy all rows that a grant covers into a file.
 
+    DATASET is PUBLISHER/NAME, for which the node chooses your grant, or the ID of a grant.
+
     One certified receipt covers the whole export. The file is one consistent snapshot of the
     source. It appears only once it is complete and verified; after an error, an existing file is
     unchanged. A broken download is resumed.
 
     \b
-    concordat exchange export $GRANT -o residents.parquet --case N-1 \\
-        --genesis genesis.json
-    concordat exchange export $GRANT -o changes.csv --case N-2 --since 2027-01-31
+    concordat exchange export registry/residents -o residents.parquet \\
+        --case N-1 --genesis genesis.json
+    concordat exchange export registry/residents -o changes.csv --case N-2 \\
+        --since 2027-01-31
     """
     if file_format is None and path.suffix.lower().removeprefix(".") not in FORMATS:
         raise click.UsageError(f"{path} does not end in .parquet or .csv: specify --file-format")
-    if not grant_id:
-        raise click.UsageError("GRANT_ID is empty: is a shell variable unset?")
     if purpose:
-        purpose = resolve_exchange_purpose(connect(url, token), grant_id, purpose)
+        purpose = resolve_exchange_purpose(connect(url, token), dataset, purpose)
     with connect_python_client(url, token, genesis) as client, _progress_bar() as progress:
         result = client.export(
-            grant_id,
+            dataset,
             path,
             purpose=purpose or None,
             case=case,

@@ -7,6 +7,7 @@ from typing import Literal
 
 from cli.client import Client
 from cli.output import CommandError
+from common.id_prefix import normalize_id
 from common.terms.rows import Row
 from contracts.vocabularies import term_title
 
@@ -52,20 +53,37 @@ def resolve_term(client: Client, kind: Literal["purpose", "legal basis"], text: 
     raise CommandError(f'"{text}" is not a {kind} in the current vocabulary', remedy, code=code)
 
 
-def resolve_exchange_purpose(client: Client, grant_id: str, text: str) -> str:
-    """Like `resolve_term`, but prefer the grant's purpose, which may have left the vocabulary."""
+def parse_dataset_or_id(text: str) -> str:
+    """Return "publisher/name", or the digits of a grant's ID. Raises ValueError otherwise."""
+    text = normalize_id(text)
+    if not text:
+        raise ValueError("it is empty: is a shell variable unset?")
+    if re.fullmatch("[a-z0-9-]+/[a-z0-9-]+|[0-9a-f]+", text) is None:
+        raise ValueError("give PUBLISHER/NAME, such as registry/residents, or a grant's ID")
+    return text
+
+
+def resolve_exchange_purpose(client: Client, dataset_or_id: str, text: str) -> str:
+    """Like `resolve_term`, but prefer a grant's purpose, which may have left the vocabulary."""
     if _is_term(text):
         return text
-    granted: str = client.get(f"/v1/grants/{grant_id}")["purpose"]
-    if _normalize(text) == _normalize(term_title(granted)):
-        return granted
+    if "/" in dataset_or_id:
+        provider, name = dataset_or_id.split("/")
+        pages = client.iter_pages("/v1/grants", provider=provider, dataset=name, consistent=True)
+        granted: set[str] = {grant["purpose"] for page in pages for grant in page["items"]}
+    else:
+        granted = {client.get(f"/v1/grants/{dataset_or_id}")["purpose"]}
+    matches = [term for term in granted if _normalize(text) == _normalize(term_title(term))]
+    if len(matches) == 1:
+        return matches[0]
     try:
         return resolve_term(client, "purpose", text)
     except CommandError as error:
         if error.code not in ("unknown-purpose", "wrong-role"):  # applications cannot list terms
             raise
+        titles = _quote(sorted(map(term_title, granted)), " or ")
         raise CommandError(
-            f'the grant is for "{term_title(granted)}", not "{text}"',
+            f'the grant is for {titles}, not "{text}"' if granted else f'no grant is for "{text}"',
             "Use the grant's purpose, or request a grant for the other purpose.",
             code="purpose-mismatch",
         ) from None

@@ -2,7 +2,7 @@
 // whether each applicant is a registered resident.
 //
 //     npx -p typescript@5 tsc --target es2022 --module es2022 --strict --outDir build examples/bus-pass.ts
-//     URL=… TOKEN=… GRANT=… node build/bus-pass.js SYN-0001 SYN-0002
+//     URL=… TOKEN=… node build/bus-pass.js SYN-0001 SYN-0002
 //
 // `concordat-node dev` prints the variables. See docs/guides/building-an-application.md.
 
@@ -26,7 +26,7 @@ interface Problem {
 
 const ATTEMPTS_MAX = 4;
 
-const { URL: baseUrl, TOKEN: token, GRANT: grantId } = process.env;
+const { URL: baseUrl, TOKEN: token } = process.env;
 
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
@@ -56,7 +56,7 @@ async function call<Result>(path: string, body: object): Promise<Result> {
 /** Decides one application, and returns a line with the decision and its receipt. */
 async function decide(applicant: string): Promise<string> {
   const body = {
-    grant_id: grantId,
+    dataset: "registry/residents",
     case: `bus-pass-${applicant}`,
     query: { where: { id_number: applicant } },
     fields: ["registered"],
@@ -72,7 +72,7 @@ async function decide(applicant: string): Promise<string> {
 }
 
 async function main(): Promise<void> {
-  const missing = ["URL", "TOKEN", "GRANT"].filter((name) => !process.env[name]);
+  const missing = ["URL", "TOKEN"].filter((name) => !process.env[name]);
   if (missing.length) throw new Error(`Set ${missing}: \`concordat-node dev\` prints the values.`);
   for (const applicant of process.argv.slice(2)) console.log(await decide(applicant));
 }

@@ -2,9 +2,9 @@
 
 It queries the registry to check whether each applicant is a registered resident.
 
-    URL=… TOKEN=… GRANT=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
+    URL=… TOKEN=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
 
-`concordat-node dev` prints these four variables. docs/guides/building-an-application.md has the
+`concordat-node dev` prints these three variables. docs/guides/building-an-application.md has the
 full walkthrough.
 """
 
@@ -14,10 +14,10 @@ import sys
 from concordat_client import Client, ConcordatError
 
 
-def decide(client: Client, grant_id: str, applicant: str) -> str:
+def decide(client: Client, applicant: str) -> str:
     """Decide one application, and return a line with the decision and its receipt."""
     result = client.exchange(
-        grant_id,
+        "registry/residents",
         case=f"bus-pass-{applicant}",
         query={"where": {"id_number": applicant}},
         fields=["registered"],
@@ -32,14 +32,14 @@ def decide(client: Client, grant_id: str, applicant: str) -> str:
 
 def main() -> None:
     """Decide the application of each person given on the command line."""
-    names = ("URL", "TOKEN", "GRANT", "GENESIS")
+    names = ("URL", "TOKEN", "GENESIS")
     if missing := [name for name in names if not os.environ.get(name)]:
         sys.exit(f"Set {', '.join(missing)}: `concordat-node dev` prints the values.")
-    url, token, grant_id, genesis = (os.environ[name] for name in names)
+    url, token, genesis = (os.environ[name] for name in names)
     try:
         with Client(url, token, genesis=genesis) as client:
             for applicant in sys.argv[1:]:
-                print(decide(client, grant_id, applicant))
+                print(decide(client, applicant))
     except ConcordatError as error:
         sys.exit(str(error))
 

@@ -20,7 +20,7 @@ class NoGrant(Exception):
 
 
 class Sharing:
-    """Wraps one application's node client, and looks up and caches its grants by dataset."""
+    """Wraps one application's node client, and caches the terms of its grants for display."""
 
     def __init__(self, node: AsyncClient) -> None:
         """Use a client with the application's token, which sees only the grants that name it."""
@@ -69,9 +69,7 @@ class Sharing:
             self._grants.clear()
             raise NoGrant(f"{dataset}: {', '.join(sorted(missing))} not granted")
         with self._detect_ended_grant(dataset):
-            return await self.node.exchange(
-                grant["grant_id"], case=case, query={"where": dict(where)}
-            )
+            return await self.node.exchange(dataset, case=case, query={"where": dict(where)})
 
     async def call(self, service: str, path: str, **options: Any) -> httpx2.Response:
         """Call a service with `AsyncClient.call`'s options.
@@ -79,9 +77,9 @@ class Sharing:
         Raises:
             NoGrant: The grant is missing or no longer valid.
         """
-        grant = await self.get_grant(service)
+        await self.get_grant(service)
         with self._detect_ended_grant(service):
-            return await self.node.call(service, path, grant_id=grant["grant_id"], **options)
+            return await self.node.call(service, path, **options)
 
     @contextmanager
     def _detect_ended_grant(self, dataset: str) -> Iterator[None]:

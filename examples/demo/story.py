@@ -24,6 +24,8 @@ DAY_MS = 86_400_000
 LOAD_COUNT = 60
 CONCURRENCY = 6
 
+RESIDENTS = "civil-affairs/residents"
+
 PURPOSES = {
     "allocation of social housing": "dpv:RequestedServiceProvision",
     "free bus pass for people over 65": "dpv:ImproveTransportMobility",
@@ -181,7 +183,7 @@ def approve_grant(story: Story) -> None:
     _create_grant(
         story,
         "housing",
-        "civil-affairs/residents",
+        RESIDENTS,
         ["name", "registered"],
         "allocation of social housing",
         "Housing Act §12",
@@ -191,16 +193,16 @@ def approve_grant(story: Story) -> None:
 def decide_bus_passes(story: Story) -> None:
     """Bus passes need no paperwork: the registry provides the date of birth"""
     purpose = "free bus pass for people over 65"
-    grant_id = _create_grant(
+    _create_grant(
         story,
         "transport",
-        "civil-affairs/residents",
+        RESIDENTS,
         ["born", "id_number", "registered"],
         purpose,
         "Transport Ordinance §4",
     )
     for person in sources.generate_people()[100:106]:
-        result = _exchange(story, "transport", grant_id, purpose, {"id_number": person.id_number})
+        result = _exchange(story, "transport", RESIDENTS, purpose, {"id_number": person.id_number})
         _expect(result["rows"][0][0] == person.born, "the registry's date of birth")
         is_eligible = person.born < "1961-11-23" and person.registered
         decision = "granted" if is_eligible else "not eligible"
@@ -211,13 +213,12 @@ def book_trip(story: Story) -> None:
     """A booking in the city's application combines data from tourism and transport"""
     purpose = "booking a trip"
     basis = "contract with the traveller"
-    airports = _create_grant(
-        story, "civil-affairs", "tourism/airports", ["city", "iata", "name"], purpose, basis
-    )
-    buses = _create_grant(
+    airports, buses = "tourism/airports", "transport/departures"
+    _create_grant(story, "civil-affairs", airports, ["city", "iata", "name"], purpose, basis)
+    _create_grant(
         story,
         "civil-affairs",
-        "transport/departures",
+        buses,
         ["departs", "line", "seats_free", "stop"],
         purpose,
         basis,
@@ -231,25 +232,23 @@ def book_trip(story: Story) -> None:
 
 def exceed_grant(story: Story) -> None:
     """Housing requests a field and a purpose outside its grant, and is denied"""
-    grant_id = story.grants["housing"]
     purpose = "allocation of social housing"
-    code = _expect_denial(story, "housing", grant_id, purpose, fields=["address"])
+    code = _expect_denial(story, "housing", RESIDENTS, purpose, fields=["address"])
     _expect(code == "field-not-granted", f"field-not-granted, not {code}")
-    code = _expect_denial(story, "housing", grant_id, "curiosity")
+    code = _expect_denial(story, "housing", RESIDENTS, "curiosity")
     _expect(code == "purpose-mismatch", f"purpose-mismatch, not {code}")
     echo("       denied: field-not-granted and purpose-mismatch; both are recorded on the ledger")
 
 
 def run_concurrent_exchanges(story: Story) -> None:
     """Housing's clerks send many concurrent requests, whose receipts are batched"""
-    grant_id = story.grants["housing"]
     people = sources.generate_people()[: LOAD_COUNT * 3]
 
     def look_up(person: sources.Person) -> None:
         result = _exchange(
             story,
             "housing",
-            grant_id,
+            RESIDENTS,
             "allocation of social housing",
             {"id_number": person.id_number},
         )
@@ -282,7 +281,7 @@ def revoke_grant(story: Story) -> None:
             index += CONCURRENCY
             query = {"id_number": people[index % len(people)].id_number}
             try:
-                _exchange(story, "civil-affairs", grant_id, purpose, query)
+                _exchange(story, "civil-affairs", "health/vaccinations", purpose, query)
                 served.append(time.monotonic())
             except CommandError as failure:
                 denial_codes.append(failure.code)
@@ -473,7 +472,7 @@ def _create_grant(
 
 
 def _exchange(
-    story: Story, consumer: str, grant_id: str, purpose: str, where: dict[str, str]
+    story: Story, consumer: str, dataset: str, purpose: str, where: dict[str, str]
 ) -> dict[str, Any]:
     start_s = time.monotonic()
     result: dict[str, Any] = (
@@ -482,7 +481,7 @@ def _exchange(
         .post(
             "/v1/exchanges",
             {
-                "grant_id": grant_id,
+                "dataset": dataset,
                 "purpose": PURPOSES[purpose],
                 "case": "demo case",
                 "query": {"where": where},
@@ -494,11 +493,11 @@ def _exchange(
 
 
 def _expect_denial(
-    story: Story, consumer: str, grant_id: str, purpose: str, fields: list[str] | None = None
+    story: Story, consumer: str, dataset: str, purpose: str, fields: list[str] | None = None
 ) -> str:
     """Request an exchange that must be denied, and return the denial code."""
     body: dict[str, Any] = {
-        "grant_id": grant_id,
+        "dataset": dataset,
         "purpose": PURPOSES[purpose],
         "case": "demo case",
         "query": {"where": {"id_number": "SYN-000100"}},
@@ -605,7 +604,7 @@ def _print_instructions(story: Story) -> None:
     echo(f"  folder         {cluster.folder}")
     echo(f"  grant          {story.grants['housing']} (housing reads civil-affairs/residents)")
     body = {
-        "grant_id": story.grants["housing"],
+        "dataset": RESIDENTS,
         "purpose": PURPOSES["allocation of social housing"],
         "case": "A-17",
         "query": {"where": {"id_number": "SYN-000100"}},

@@ -522,7 +522,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         f"  export GENESIS={shlex.quote(str(base / 'service-desk' / 'genesis.json'))}",
         f"  export CONCORDAT_URL={urls['tax-office']}",
         f"  export CONCORDAT_TOKEN={dev_token('tax-office', 'steward')}",
-        "  concordat exchange get $GRANT --url $URL --token $TOKEN \\",
+        "  concordat exchange get registry/residents --url $URL --token $TOKEN \\",
         "    --case A-1 --where id_number=SYN-0001",
         "",
         f"After editing a node.toml in {base}, run: kill -HUP {os.getpid()}",

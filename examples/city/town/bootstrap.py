@@ -197,10 +197,9 @@ class Town(Cluster):
         """Have the Housing Bureau read a resident's income, for its waiting list."""
         housing = self[SOCIAL_HOUSING.consumer]
         with Client(housing.url, housing.tokens[SOCIAL_HOUSING.application]) as client:
-            [grant] = client.list_grants()
             query = {"where": {"id_number": id_number}}
             case = f"W-{secrets.token_hex(4).upper()}"
-            client.exchange(grant["grant_id"], case=case, query=query)
+            client.exchange(SOCIAL_HOUSING.dataset, case=case, query=query)
 
     def prepare_audit(self) -> Path:
         """Write the files that the auditor's guide uses, and return their shell script."""

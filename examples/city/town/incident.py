@@ -28,11 +28,10 @@ def stage_incident(town: Town) -> None:
     """Make one lawful lookup, the searches that are denied, and the unlawful lookups."""
     housing = town[SOCIAL_HOUSING.consumer]
     with Client(housing.url, housing.tokens[SOCIAL_HOUSING.application]) as client:
-        [grant] = client.list_grants()
 
         def request(**where: object) -> None:
             client.exchange(
-                grant["grant_id"],
+                SOCIAL_HOUSING.dataset,
                 case=CASE,
                 actor=OFFICIAL,
                 query={"where": where},

@@ -143,9 +143,11 @@ def test_consent_is_given_used_withdrawn_and_proven(
     async def scenario(pair: Pair) -> None:
         node = pair.consumer.node
         await enable_portal(pair)
-        grant_id = await create_grant(pair, legal_basis="dpv:Consent", modes=("lookup",))
+        await create_grant(
+            pair, legal_basis="dpv:Consent", modes=("lookup",), applications=("forms",)
+        )
         token, pages = (
-            add_token(pair, "developer-app"),
+            add_token(pair, "forms"),
             httpx2.ASGITransport(Console(pair.consumer)),
         )
         async with (
@@ -154,10 +156,9 @@ def test_consent_is_given_used_withdrawn_and_proven(
             httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser,
         ):
             await node.read_barrier(timeout_s=10.0)
-            grant = await client.get_grant(grant_id.hex())
 
             async def apply() -> Any:
-                return await guide["fill_in_form"](client, grant, ADA)
+                return await guide["fill_in_form"](client, ADA)
 
             await decline_then_agree(browser, (await apply())["redirect"])
             assert await apply() == {"name": "Ada Example"}

@@ -435,11 +435,16 @@ def test_copy_stays_current_except_for_the_documented_changes(
 ) -> None:
     terminal.replacements[":8405"] = f":{int(dev.url.rpartition(':')[2]) + 5}"
     terminal.replacements["--mode export"] = "--mode export --where 'employees>0'"
+    # Other tests have the same grant without a filter, so a steward uses this one, by its ID.
+    terminal.replacements["--application developer-app"] = "--application copy"
+    terminal.replacements["service-desk-app"] = "service-desk-steward"
+    terminal.replacements["export tax-office/companies"] = "export $GRANT"
     grant = page_section("Get a grant that allows exports", guide="exporting-data.md")
     [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:2]))
     sign_in, _ = page_section("Export from the command line", guide="exporting-data.md")
     terminal.run([*grant[2:], sign_in])
     [program] = code_blocks("Keep a copy current", "python", guide="exporting-data.md")
+    program = program.replace("tax-office/companies", terminal.variables["GRANT"])
     (terminal.directory / "refresh.py").write_text(program)
     refresh, replace = page_section("Keep a copy current", guide="exporting-data.md")
     [export] = page_section("Export only what has changed", guide="exporting-data.md")

@@ -30,7 +30,7 @@ def run(
     node: DevConsortium, project: Path, command: Sequence[str | Path]
 ) -> subprocess.CompletedProcess[str]:
     """Run an example with the settings that `concordat-node dev` prints."""
-    given = {"URL": node.url, "TOKEN": node.token, "GRANT": node.grant_id}
+    given = {"URL": node.url, "TOKEN": node.token}
     given |= {"GENESIS": str(node.genesis), "PYTHONPATH": str(project / "client")}
     return subprocess.run(
         command, env=os.environ | given, capture_output=True, text=True, check=False
