@@ -514,7 +514,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         f"  export GRANT={grant_id}",
         f"  export GENESIS={shlex.quote(str(base / 'service-desk' / 'genesis.json'))}",
         f"  concordat login {urls['tax-office']} --token {dev_token('tax-office', 'steward')}",
-        "  concordat exchange get $GRANT --url $URL --token $TOKEN \\",
+        "  concordat exchange get registry/residents --url $URL --token $TOKEN \\",
         "    --case A-1 --where id_number=SYN-0001",
         "",
         f"After editing a node.toml in {base}, run: kill -HUP {os.getpid()}",
