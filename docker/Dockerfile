@@ -44,7 +44,8 @@ HEALTHCHECK --interval=10s --timeout=3s --start-period=20s \
         node = (c.HTTPSConnection if tls else c.HTTPConnection)(address, timeout=2, **tls); \
         node.request('GET', '/healthz'); \
         exit(node.getresponse().status != 200)"]
-ENTRYPOINT ["concordat-node"]
+# Process 1 would lose a stop that arrives while Python starts. A blocked signal stays pending.
+ENTRYPOINT ["env", "--block-signal=TERM,INT", "concordat-node"]
 CMD ["run", "--config", "/var/lib/concordat/node.toml"]
 
 # For compose.yaml only. New volumes take the owner of these directories, and each node waits
@@ -55,7 +56,8 @@ RUN install -d -o concordat -g concordat \
     /trial/registry /trial/service-desk /trial/tax-office /trial/shared
 USER 10001:10001
 ENTRYPOINT ["sh", "-c", "trap 'exit 0' TERM; \
-    until [ -e /trial/shared/complete ]; do sleep 1; done; exec concordat-node \"$@\"", "sh"]
+    until [ -e /trial/shared/complete ]; do sleep 1; done; \
+    exec env --block-signal=TERM,INT concordat-node \"$@\"", "sh"]
 CMD ["run", "--log-level", "warning"]
 
 # The last stage is the default target.

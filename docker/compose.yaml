@@ -32,7 +32,7 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
       target: trial
-    entrypoint: ["python3", "-m", "node.admin.trial"]
+    entrypoint: ["env", "--block-signal=TERM", "python3", "-m", "node.admin.trial"]
     command: ["${REGISTRY_PORT:-8404}", "${SERVICE_DESK_PORT:-8400}", "${TAX_OFFICE_PORT:-8405}"]
     healthcheck:
       test: ["CMD", "test", "-e", "/tmp/ready"]

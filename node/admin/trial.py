@@ -57,6 +57,7 @@ def main(published_ports: tuple[int, ...]) -> None:
     """Set up the trial and serve its sample API. The arguments are the ports on the host."""
     # Process 1 would ignore the signal. The set-up may be interrupted anywhere.
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # compose.yaml has blocked it
     logs.configure(level="error")
     _READY.unlink(missing_ok=True)
     _check_volumes()

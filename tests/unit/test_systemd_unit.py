@@ -1,16 +1,11 @@
 """docker/concordat.service: systemd accepts the unit."""
 
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-from click.testing import CliRunner
 from support.paths import PROJECT
 from support.requirements import needs_tool
-
-from node.admin.commands import main
 
 UNIT = PROJECT / "docker" / "concordat.service"
 
@@ -39,14 +34,6 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert "PrivateTemp" in verify_unit(unit)
 
 
-def test_reload_during_startup_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reload_during_startup_does_not_stop_node() -> None:
     """By default, systemd treats termination by SIGHUP as a clean exit."""
     assert "\nRestartForceExitStatus=SIGHUP\n" in UNIT.read_text(encoding="utf-8")
-    before = signal.getsignal(signal.SIGHUP)
-    monkeypatch.setitem(sys.modules, "uvloop", None)  # the first import of the server fails
-    try:
-        done = CliRunner().invoke(main, ["run"])
-        assert isinstance(done.exception, ImportError)
-        assert signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
-    finally:
-        signal.signal(signal.SIGHUP, before)

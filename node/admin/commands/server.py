@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import gc
-import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -40,7 +39,6 @@ def run(config_path: Path, log_level: Any) -> None:
     \b
     concordat-node run --config /var/lib/concordat/node.toml --log-level info
     """
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node installs its handler
     import uvloop
 
     gc.disable()  # imports create no garbage worth collecting

@@ -48,12 +48,13 @@ async def serve(
         NodeError: The node could not start, or has failed.
     """
     raise_descriptor_limit()
+    validate_setup(config)
     stop, sighup = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, sighup.set)
-    validate_setup(config)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])  # see `node.admin.launcher`
     snapshot_source: str | None = None
     while not stop.is_set():
         snapshot_source = await _serve_once(
