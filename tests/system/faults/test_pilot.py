@@ -120,9 +120,11 @@ def share_and_revoke(population: Machine, housing: Machine, tokens: dict[str, st
         session = open_session(browser, url, tokens["population"], ignore_https_errors=True)
         page = session.new_page()
         page.goto(f"{url}/console")
-        page.locator('main a[href*="/grants/"]').first.click()
-        for label in ("Approve", "Confirm"):
-            page.get_by_role("button", name=label, exact=True).click()
+        page.get_by_role("link", name="Decide").click()
+        page.get_by_role("radio", name="Approve", exact=True).check()
+        page.get_by_role("button", name="Sign the decision").click()
+        page.get_by_role("button", name="Confirm").click()
+        page.get_by_role("heading", name="Status").wait_for()
         result = housing.run(lookup)
         assert "Hill" in result and "Ana" not in result
         open_receipt(page)
