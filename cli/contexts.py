@@ -11,7 +11,7 @@ from cli.output import CommandError
 from common.files import open_replacement, replace_file
 
 
-class Context(msgspec.Struct, frozen=True):
+class SavedContext(msgspec.Struct, frozen=True):
     """A node and a token for it.
 
     Attributes:
@@ -47,19 +47,19 @@ def _find_file(name: str) -> Path:
     return get_directory() / f"{name}.json"
 
 
-def load(name: str) -> Context:
+def load(name: str) -> SavedContext:
     """Read a context. Raises `CommandError` if it is missing, corrupt or not private."""
     path = _find_file(name)
     if path.stat().st_mode & 0o077:
         raise CommandError(f"other users can access {path}", f"Run `chmod 600 {path}`.")
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Context)
+        return msgspec.json.decode(path.read_bytes(), type=SavedContext)
     except (msgspec.DecodeError, UnicodeDecodeError):
         remedy = f"Run `concordat logout {name}`, and log in again."
         raise CommandError(f"{path} is corrupt", remedy) from None
 
 
-def save(name: str, context: Context) -> None:
+def save(name: str, context: SavedContext) -> None:
     """Create or replace a context atomically. Raises `CommandError` if the name is invalid."""
     if not re.fullmatch(r"\w[\w.@-]{0,79}", name):
         raise CommandError(f"{name} is not a valid context name", "Use letters, digits and -.")
@@ -93,7 +93,7 @@ def get_requested_name() -> str | None:
     return click.get_current_context().meta.get("context")
 
 
-def load_selected() -> Context | None:
+def load_selected() -> SavedContext | None:
     """Return the context that --context names, or else the current one."""
     name = get_requested_name()
     if name is None:
@@ -101,13 +101,13 @@ def load_selected() -> Context | None:
     return None if name is None else load(name)
 
 
-def find_for_url(url: str) -> Context | None:
+def find_for_url(url: str) -> SavedContext | None:
     """Return the selected context if it has this URL, or else the only context that has it.
 
     No other context stands in for the one that --context names.
     """
     selected, url = load_selected(), normalize_url(url)
-    if selected is None or selected.url == url:
+    if selected is not None and selected.url == url:
         return selected
     if get_requested_name() is not None:
         return None

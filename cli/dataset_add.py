@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 import click
 
 from cli.client import Client, connect, node_options
-from cli.file_options import add_options, file_options, parse_location
+from cli.file_options import file_options, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
 from cli.terms import summarize_rows
+from common.click_options import add_options
 from common.click_types import translation_option
 from common.i18n import Language
 from common.terms.datasets import list_dataset_rows

@@ -13,6 +13,7 @@ from urllib.parse import unquote, unquote_plus
 
 import click
 
+from common.click_options import add_options
 from common.click_types import ExistingFile
 
 SETTINGS: dict[str, tuple[Any, str]] = {
@@ -130,10 +131,3 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option("--name", help="The dataset's short name. By default, the file's or table's."),
         click.option("--yes", "-y", is_flag=True, help="Accept all suggestions, and ask nothing."),
     )
-
-
-def add_options(command: Callable[..., Any], *options: Callable[..., Any]) -> Callable[..., Any]:
-    """Apply option decorators, so that the help lists them in this order."""
-    for option in reversed(options):
-        command = option(command)
-    return command

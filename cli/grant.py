@@ -11,7 +11,6 @@ import msgspec
 from click.core import ParameterSource
 
 from cli.client import Client, connect, node_options, parse_dataset_name
-from cli.file_options import add_options
 from cli.grant_amendment import amendment_options, build_amendment
 from cli.grant_text import (
     HOUR_MS,
@@ -38,6 +37,7 @@ from cli.prompts import confirm_on_terminal
 from cli.terms import resolve_term
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from common.click_options import add_options
 from common.id_prefix import normalize_id
 from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS

@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from cli.file_options import add_options
 from cli.grant_text import HOUR_MS
 from cli.output import TimestampType
+from common.click_options import add_options
 from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest

@@ -58,7 +58,9 @@ def login(
         genesis = read_genesis(genesis_path).to_json().decode()
     if voters_path is not None:
         voters = read_text_file(voters_path).decode(errors="replace")
-    saved = contexts.Context(url, token, describe_identity(identity), find_ca(url), genesis, voters)
+    saved = contexts.SavedContext(
+        url, token, describe_identity(identity), find_ca(url), genesis, voters
+    )
     fingerprint = _check_trust_root(name, saved, identity["ledger_id"])
     contexts.save(name, saved)
     _switch_to(name)
@@ -75,7 +77,7 @@ def _prompt_for_token() -> str:
     return sys.stdin.read().strip()
 
 
-def _check_trust_root(name: str, saved: contexts.Context, ledger_id: str) -> str | None:
+def _check_trust_root(name: str, saved: contexts.SavedContext, ledger_id: str) -> str | None:
     """Verify the genesis and the voter chain, and return the fingerprint of the genesis."""
     from audit.proofs.trust import TrustRoot  # too slow to import for `concordat --help`
 

@@ -8,7 +8,7 @@ import click
 
 from cli.lazy_group import ContextOption, ErrorHandlingGroup, LazyCommands
 from common.click_help import SectionedGroup
-from common.click_options import CONTEXT_SETTINGS
+from common.click_options import CONTEXT_SETTINGS, JsonOption
 
 EXIT_CODES = {
     "0": "valid: the command succeeded and found nothing wrong",
@@ -65,6 +65,7 @@ AUDIT_SUMMARIES = {
     ),
 )
 @ContextOption
+@JsonOption
 @click.version_option(package_name="concordat-ledger")
 def main() -> None:
     """Share data between departments, with a ledger that anyone can verify.

@@ -26,7 +26,7 @@ def connect_python_client(
     """Yield a Python client, and convert its errors to `CommandError`."""
     with suppress(CommandError):  # the Python client retries, and reports what still fails
         connect(url, token).announce()
-    context = contexts.find_for_url(url) if token is None else None
+    context = contexts.find_for_url(url)
     try:
         # Given as bytes, the genesis makes the client store no checkpoint file beside it.
         trust = None if genesis is None else genesis.read_bytes()

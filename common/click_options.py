@@ -1,6 +1,6 @@
 """The options that all commands of both programs have."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import pairwise, takewhile
 from typing import Any
 
@@ -15,3 +15,10 @@ def asks_for_json(arguments: Sequence[str]) -> bool:
     """Detect the format before parsing, because a usage error can come before the option."""
     words = [word.lower() for word in takewhile("--".__ne__, arguments)]
     return "--json" in words or "--format=json" in words or ("--format", "json") in pairwise(words)
+
+
+def add_options(command: Callable[..., Any], *options: Callable[..., Any]) -> Callable[..., Any]:
+    """Apply option decorators, so that the help lists them in this order."""
+    for option in reversed(options):
+        command = option(command)
+    return command

@@ -11,18 +11,32 @@ from contracts.state import Context, View, application_grants_key, read
 from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Natural
 
-DISTINGUISHING_TERMS = ("purpose", "legal_basis", "row_filter", "disclosure")
-"""One grant can stand in for another only if these terms are equal."""
+DISTINGUISHING_TERMS = (
+    "purpose",
+    "description",
+    "legal_basis",
+    "legal_reference",
+    "row_filter",
+    "disclosure",
+)
+"""One grant can stand in for another only if these terms are equal.
+
+Vocabulary terms are broad, so the texts that specify the purpose and the law count too.
+"""
 
 ENTRIES_MAX = 128
 """An index with more entries is no longer updated. Its application has to name each grant."""
+
+_STEWARDS = ""
+"""Takes the place of an application's name in the index of the department's stewards."""
 
 
 class GrantEntry(Format, frozen=True):
     """A grant in an application's index.
 
     Attributes:
-        terms: SHA-256 of the array of its purpose, legal basis, row filter and disclosure.
+        terms: SHA-256 of the array of its purpose, description, legal basis, legal reference, row
+            filter and disclosure.
         end_ms: Unix time at which it ends, or at which the application was removed from it.
     """
 
@@ -40,14 +54,19 @@ def list_application_grants(
     view: View, consumer: str, dataset: str, application: str | None
 ) -> list[Grant]:
     """Return the indexed grants on "publisher/name", oldest first. None stands for the stewards."""
-    entries = read(view, application_grants_key(consumer, dataset, application or ""), _ENTRIES)
+    entries = read(
+        view, application_grants_key(consumer, dataset, application or _STEWARDS), _ENTRIES
+    )
     grants = filter(None, (get_grant(view, entry.grant_id) for entry in entries or ()))
     return sorted(grants, key=lambda grant: (grant.requested.height, grant.grant_id))
 
 
 def index_grant(context: Context, grant: Grant) -> None:
     """Update the indexes for a grant that is about to be stored."""
-    before, after = _list_users(get_grant(context.state, grant.grant_id)), _list_users(grant)
+    before, after = (
+        _list_applications(get_grant(context.state, grant.grant_id)),
+        _list_applications(grant),
+    )
     for application in sorted(before | after):
         key = application_grants_key(grant.consumer, grant.request.dataset_name, application)
         stored = read(context.state, key, _ENTRIES) or ()
@@ -62,11 +81,11 @@ def index_grant(context: Context, grant: Grant) -> None:
         context.state.put(key, encode((*last_ended.values(), *current)))
 
 
-def _list_users(grant: Grant | None) -> set[str]:
-    """Return the applications of an approved or suspended grant, and "" for the stewards."""
+def _list_applications(grant: Grant | None) -> set[str]:
+    """Return the applications of an approved or suspended grant, and `_STEWARDS`."""
     if grant is None or grant.status not in ("approved", "suspended"):
         return set()
-    return {"", *grant.request.applications}
+    return {_STEWARDS, *grant.request.applications}
 
 
 def _hash_terms(request: GrantRequest) -> bytes:

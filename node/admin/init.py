@@ -179,7 +179,7 @@ def _has_unused_founder_keys(directory: Path) -> bool:
     )
 
 
-def load_founder(directory: Path, **options: Any) -> EnrolmentFile:
+def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
     """Return the enrolment of a founder's existing node.
 
     Raises:
@@ -237,7 +237,9 @@ def check_names(*, department: str, title: str) -> None:
             ),
         )
     if not _is_valid(title, Title):
-        raise ConfigInvalid("the title must have 1 to 200 characters", remedy="Change --title.")
+        raise ConfigInvalid(
+            f"the title must have 1 to 200 characters, not {len(title)}", remedy="Change the title."
+        )
 
 
 def check_host_port(option: str, address: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from audit.proofs.invitation import Invitation, parse_invitation
+from common.click_options import add_options
 from common.click_types import ExistingFile, translation_option
 from contracts.consortium import genesis_state
 from contracts.text_formatting import escape_control_characters
@@ -30,47 +31,42 @@ from node.replication.credentials.identity import (
 )
 from node.replication.credentials.pkcs11 import select_token
 
-_DEPARTMENT_OPTIONS = (
-    click.argument("directory", type=click.Path(path_type=Path, file_okay=False)),
-    click.option(
-        "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
-    ),
-    click.option("--title", required=True, help="Full name of the department."),
-    translation_option,
-    pkcs11_option("none"),
-)
 
-_NODE_OPTIONS = (
-    click.option("--rpc-address", required=True, help="host:port that peers connect to."),
-    click.option(
-        "--rpc-listen",
-        help="host:port to listen on for peers. Default: the port of --rpc-address on all "
-        "interfaces, or only on loopback if --rpc-address is a loopback address.",
-    ),
-    click.option(
-        "--http-listen",
-        help="host:port of the HTTP API. Default: 127.0.0.1:8400, or 0.0.0.0:8400 with --tls.",
-    ),
-    click.option(
-        "--tls",
-        type=(ExistingFile, ExistingFile),
-        metavar="CERTIFICATE KEY",
-        help="Serve HTTPS with these PEM files. They are copied to https.crt and https.key.",
-    ),
-)
+def _department_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    return add_options(
+        command,
+        click.argument("directory", type=click.Path(path_type=Path, file_okay=False)),
+        click.option(
+            "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
+        ),
+        click.option("--title", required=True, help="Full name of the department."),
+        translation_option,
+        pkcs11_option("none"),
+    )
 
 
-def _combine(*options: Callable[[Any], Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
-        for option in reversed(options):
-            command = option(command)
-        return command
-
-    return decorate
-
-
-new_node_options = _combine(*_DEPARTMENT_OPTIONS, *_NODE_OPTIONS)
-"""The directory, `pkcs11`, and further options that are named as `init_node` expects."""
+def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the directory, `pkcs11`, and further options that are named as `init_node` expects."""
+    return add_options(
+        command,
+        _department_options,
+        click.option("--rpc-address", required=True, help="host:port that peers connect to."),
+        click.option(
+            "--rpc-listen",
+            help="host:port to listen on for peers. Default: the port of --rpc-address on all "
+            "interfaces, or only on loopback if --rpc-address is a loopback address.",
+        ),
+        click.option(
+            "--http-listen",
+            help="host:port of the HTTP API. Default: 127.0.0.1:8400, or 0.0.0.0:8400 with --tls.",
+        ),
+        click.option(
+            "--tls",
+            type=(ExistingFile, ExistingFile),
+            metavar="CERTIFICATE KEY",
+            help="Serve HTTPS with these PEM files. They are copied to https.crt and https.key.",
+        ),
+    )
 
 
 def _read_invitation(path: Path) -> tuple[GenesisFile, Invitation | None]:
@@ -158,7 +154,7 @@ def init(
 
 
 @click.command()
-@_combine(*_DEPARTMENT_OPTIONS)
+@_department_options
 @click.option(
     "--join",
     "invitation_path",

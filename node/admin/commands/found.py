@@ -25,7 +25,7 @@ from node.admin.commands.enrolment import new_node_options
 from node.admin.commands.options import handle_errors
 from node.admin.commands.prompts import print_recovery_key
 from node.admin.commands.tokens import TOKEN_DAYS
-from node.admin.init import check_host_port, check_names, init_node, load_founder
+from node.admin.init import check_host_port, check_names, init_node, load_founder_enrolment
 from node.admin.output import is_json, report
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
@@ -94,7 +94,7 @@ def found(
     has_coordinator_options = consortium or consortium_translations or others or voters or settings
     if coordinator and not has_coordinator_options:
         check_host_port("--coordinator", coordinator)
-    elif consortium and others and not coordinator:
+    elif consortium and set(others) - {node["department"]} and not coordinator:
         for name in others:
             check_names(department=name, title=consortium)
         check_voters(voters, (node["department"], *others))
@@ -127,7 +127,7 @@ def _prepare_node(
     """Create the node unless an earlier run has done so, and become the node's user."""
     path, token = directory / "node.toml", select_token(pkcs11)
     if path.exists():
-        enrolment = load_founder(directory, token=token, **options)
+        enrolment = load_founder_enrolment(directory, token=token, **options)
         _notify(f"using the keys in {directory}, and the recovery key that was shown with them")
     else:
         recovery = RecoveryKey.generate()
@@ -197,6 +197,8 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     fingerprint = load_genesis(path).fingerprint
     report(f"founded:     {path} is signed by all founders", genesis=path)
     report(f"fingerprint: {fingerprint}", fingerprint=fingerprint, connection_errors=connections)
+    if not connections:
+        click.echo("connections: not tested. Once the nodes run, use `concordat-node doctor`")
     for name, error in connections.items():
         click.echo(f"connection to {name}: {error or 'ok'}")
     tokens = config.path(config.node.tokens)

@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 
 from common.click_types import ExistingFile
+from common.founding import matches_fingerprint
 from ledger.genesis import GenesisFile
 from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -173,7 +174,7 @@ def _print_orphaned_records(config: Config, genesis: GenesisFile) -> None:
 def _confirm_fingerprint(file: GenesisFile, expected: str | None) -> None:
     """Compare the file's fingerprint with the one confirmed out of band. Raises ConfigInvalid."""
     expected = expected or click.prompt("fingerprint, as confirmed by telephone", err=True)
-    if "".join(expected.split()) != "".join(file.fingerprint.split()):
+    if not matches_fingerprint(str(expected), file):
         raise ConfigInvalid(
             f"the fingerprint is {file.fingerprint}",
             remedy="It differs from the one you entered. Ask the file's author for the right file.",

@@ -8,7 +8,7 @@ from ledger.errors import BadSignature
 from ledger.genesis import EnrolledDepartment, GenesisFile, parse_enrolment_file
 from node.admin.founding.channel import Refusal, Request, Response
 
-STRANGERS_SHOWN_MAX = 20
+UNEXPECTED_NAMES_SHOWN_MAX = 20
 """Further unexpected names are refused silently. A conflict over a founder's name is shown."""
 
 REFUSALS: dict[Refusal, str] = {
@@ -38,7 +38,7 @@ class Coordinator:
         self._notify = notify
         self._refused: set[str] = set()
         self._genesis: GenesisFile | None = None
-        self._is_released = False
+        self._is_saved = False
         self.unfinished = frozenset(others) - {own.department}
 
     def handle(self, request: Request, source: str) -> Response:
@@ -54,10 +54,10 @@ class Coordinator:
             self._notify(f"{name} has enrolled, from {source}")
         if self._enrolled[name] != founder:
             return self._refuse(name, source, "different-keys")
-        if request.is_finished and self._is_released:
+        if request.is_finished and self._is_saved:
             self.unfinished -= {name}
         self._add_signature(request)
-        return self._respond(with_signatures=self._is_released)
+        return self._respond(with_signatures=self._is_saved)
 
     def handle_own(self, request: Request) -> Response:
         """Respond to the coordinator's own department. Raises `LedgerError` if assembling fails."""
@@ -66,18 +66,17 @@ class Coordinator:
         self._add_signature(request)
         return self._respond(with_signatures=True)
 
-    def release(self, genesis: GenesisFile) -> None:
-        """Hand out the signed genesis. Save it first, so that a repeated run makes no other one."""
+    def distribute(self, genesis: GenesisFile) -> None:
+        """Serve the signed genesis. Save it first, so that a repeated run makes no other one."""
         self._enrolled = {entry.department: entry for entry in genesis.genesis.departments}
         self._founders = list(self._enrolled)
-        self._genesis, self._is_released = genesis, True
+        self._genesis, self._is_saved = genesis, True
 
     def _add_signature(self, request: Request) -> None:
         genesis, signature = self._genesis, request.signature
         if genesis and signature and signature.department in genesis.missing_founders():
-            with suppress(
-                BadSignature
-            ):  # for the genesis of an earlier run, as its signer will see
+            # It may be for the genesis of an earlier run, as its signer sees from the response.
+            with suppress(BadSignature):
                 self._genesis = genesis.merged([replace(genesis, signatures=(signature,))])
 
     def _respond(self, *, with_signatures: bool) -> Response:
@@ -87,8 +86,8 @@ class Coordinator:
         return Response(self._genesis.missing_founders(), genesis.to_json())
 
     def _refuse(self, name: str, source: str, refusal: Refusal) -> Response:
-        has_room = name in self._founders or len(self._refused) < STRANGERS_SHOWN_MAX
-        if name not in self._refused and has_room:
+        is_below_limit = name in self._founders or len(self._refused) < UNEXPECTED_NAMES_SHOWN_MAX
+        if name not in self._refused and is_below_limit:
             self._refused.add(name)
             self._notify(f"warning: refused {name}, from {source}: {REFUSALS[refusal]}")
         return Response(refusal=refusal)

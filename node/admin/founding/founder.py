@@ -33,7 +33,7 @@ POLL_INTERVAL_S = 0.5
 CEREMONY_TIMEOUT_S = 4 * 3_600
 """After this time, the listener closes and the founder stops waiting."""
 
-HANDOUT_TIMEOUT_S = 30
+DISTRIBUTION_TIMEOUT_S = 30
 """How long the coordinator waits for the others to fetch the signed genesis."""
 
 
@@ -119,15 +119,15 @@ class Founder:
         return signed
 
     def finish(self, genesis: GenesisFile) -> None:
-        """Report that the genesis is saved or, as the coordinator, hand it out."""
+        """Report that the genesis is saved or, as the coordinator, distribute it."""
         coordinator = self._coordinator
         if isinstance(coordinator, str):
             with suppress(OSError):
                 self._send(Request(self._enrolment.to_json(), is_finished=True))
             return
-        self._portal.call(coordinator.release, genesis)
-        self._notify(f"handing out the signed genesis, for up to {HANDOUT_TIMEOUT_S} seconds")
-        deadline = time.monotonic() + HANDOUT_TIMEOUT_S
+        self._portal.call(coordinator.distribute, genesis)
+        self._notify(f"distributing the signed genesis, for up to {DISTRIBUTION_TIMEOUT_S} seconds")
+        deadline = time.monotonic() + DISTRIBUTION_TIMEOUT_S
         while coordinator.unfinished and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         if coordinator.unfinished:

@@ -1,4 +1,4 @@
-"""`concordat-node found` in separate processes, with interruptions, strangers and a firewall."""
+"""`concordat-node found` in separate processes, with interruptions, outsiders and a firewall."""
 
 import re
 import shutil
@@ -24,7 +24,7 @@ class Founders:
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.folder, self._stack = folder, stack
-        self.ports = {name: free_ports(2) for name in ("housing", "health", "stranger", "impostor")}
+        self.ports = {name: free_ports(2) for name in ("housing", "health", "outsider", "impostor")}
 
     def start(self, name: str, *options: str) -> PromptedProcess:
         rpc_port, http_port = self.ports[name]
@@ -50,18 +50,18 @@ def founders(tmp_path: Path) -> Iterator[Founders]:
         yield Founders(tmp_path, stack)
 
 
-def test_strangers_are_refused_and_shown_while_founders_finish(founders: Founders) -> None:
+def test_outsiders_are_refused_and_shown_while_founders_finish(founders: Founders) -> None:
     health = founders.start("health")
     health.expect("cannot reach the coordinator")
     housing = founders.start("housing", "--set", "decide-days-open=7")
     health.expect("health, housing")
     assert re.search("decide-days-open.*7", health.output)
 
-    stranger = founders.start("stranger")
+    outsider = founders.start("outsider")
     impostor = founders.start("impostor", "--department", "health")
-    assert "is not one of the founders" in stranger.finish(1)
+    assert "is not one of the founders" in outsider.finish(1)
     assert "different keys" in impostor.finish(1)
-    housing.expect("refused stranger")
+    housing.expect("refused outsider")
     housing.expect("refused health.*different keys")
 
     with ExitStack() as silent:
@@ -108,7 +108,7 @@ def test_interrupted_runs_are_repeated_with_the_same_keys(founders: Founders) ->
 
 
 def test_founder_that_cannot_be_reached_is_reported(founders: Founders) -> None:
-    listen = f"127.0.0.1:{founders.ports['stranger'][0]}"
+    listen = f"127.0.0.1:{founders.ports['outsider'][0]}"
     housing, health = (
         founders.start("housing"),
         founders.start("health", "--rpc-listen", listen, "--json"),

@@ -177,6 +177,8 @@ async def grants_that_it_never_had_do_not_count(app: Application) -> None:
 
 async def purpose_does_not_settle_other_differences(app: Application) -> None:
     differences = {
+        "description": "fraud investigation",
+        "legal_reference": "Criminal Code §263",
         "legal_basis": "dpv:LegalObligation",
         "row_filter": (RowCondition("registered", "=", ("true",)),),
         "disclosure": "folded",

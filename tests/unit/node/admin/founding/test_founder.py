@@ -26,7 +26,7 @@ from ledger.genesis import (
 from ledger.signatures import Signer
 from node.admin.founding import channel, founder
 from node.admin.founding.channel import Request, Response
-from node.admin.founding.coordinator import STRANGERS_SHOWN_MAX, Coordinator
+from node.admin.founding.coordinator import UNEXPECTED_NAMES_SHOWN_MAX, Coordinator
 from node.admin.founding.founder import CeremonyFailed, Founder
 from node.admin.init import enrol, init_node
 from node.admin.recovery_key import RecoveryKey
@@ -146,7 +146,7 @@ def test_connection_test_requires_the_founders_own_key(ceremony: Ceremony) -> No
     assert "resolved" in str(find_error(replace(node, rpc_address="a..b:99999"), SEED))
 
 
-def test_coordinator_hands_out_signatures_only_after_saving(
+def test_coordinator_distributes_signatures_only_after_saving(
     ceremony: Ceremony, tmp_path: Path
 ) -> None:
     coordinator = Coordinator(ceremony.entries[1], ["health"], assemble=assemble, notify=print)
@@ -164,20 +164,20 @@ def test_coordinator_hands_out_signatures_only_after_saving(
     coordinator.handle_own(housing)
     for request in (health, housing):
         assert genesis_in(coordinator.handle(request, "")).signatures == ()
-    coordinator.release(genesis_in(coordinator.handle_own(housing)))
+    coordinator.distribute(genesis_in(coordinator.handle_own(housing)))
     assert genesis_in(coordinator.handle(health, "")).signatures_missing == 0
 
 
-def test_flood_of_strangers_does_not_hide_an_impostor(ceremony: Ceremony) -> None:
+def test_flood_of_unexpected_names_does_not_hide_an_impostor(ceremony: Ceremony) -> None:
     shown: list[str] = []
     coordinator = Coordinator(
         ceremony.entries[1], ["health"], assemble=assemble, notify=shown.append
     )
     identity = identity_for_vault(SEED)
-    for name in (*(f"stranger-{number}" for number in range(50)), "housing"):
+    for name in (*(f"outsider-{number}" for number in range(50)), "housing"):
         file = enrol(identity, ledger_id=SEED, department=name, title=name, rpc_address="a:1")
         assert coordinator.handle(Request(file.to_json()), "192.0.2.1").refusal is not None
-    assert len(shown) == STRANGERS_SHOWN_MAX + 1 and "refused housing" in shown[-1]
+    assert len(shown) == UNEXPECTED_NAMES_SHOWN_MAX + 1 and "refused housing" in shown[-1]
 
 
 def test_founder_that_was_killed_before_writing_its_configuration_keeps_its_keys(
