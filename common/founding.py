@@ -17,6 +17,9 @@ from ledger.translations import Translations
 CLOCK_SKEW_MS_MAX = 5 * 60_000
 """How far a genesis may be dated ahead of its signer's clock. Nodes trust its timestamp."""
 
+TITLE_DIGITS_MAX = 30
+"""A title and its translations cannot have more digits, so that they cannot imitate a fingerprint."""
+
 
 class UnsafeGenesis(LedgerError):
     """A founder must not sign this genesis."""
@@ -107,6 +110,9 @@ def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_
         raise UnsafeGenesis(
             "genesis", f"it does not list {founder.department} exactly as in its enrolment"
         )
+    for title in (_join_titles(genesis), *map(_join_titles, genesis.departments)):
+        if sum(map(str.isdigit, title)) > TITLE_DIGITS_MAX:
+            raise UnsafeGenesis("genesis", "a title could be mistaken for a fingerprint")
     if genesis.created_ms > now_ms + CLOCK_SKEW_MS_MAX:
         raise UnsafeGenesis(
             "genesis",
@@ -147,7 +153,8 @@ def print_genesis(genesis: Genesis) -> None:
 
 
 def _join_titles(titled: Genesis | EnrolledDepartment) -> str:
-    return " / ".join((titled.title, *dict(titled.translations).values()))
+    titles = (titled.title, *dict(titled.translations).values())
+    return " / ".join(" ".join(title.split()) for title in titles)
 
 
 def describe_fault_tolerance(voters: int, byzantine_voters: int) -> str:

@@ -36,7 +36,7 @@ class GrantEntry(Format, frozen=True):
 
     Attributes:
         terms: SHA-256 of the array of its purpose, description, legal basis, legal reference, row
-            filter and disclosure.
+            filter and disclosure, as the application last had them.
         end_ms: Unix time at which it ends, or at which the application was removed from it.
     """
 
@@ -52,29 +52,31 @@ _ENTRIES: Decoder[tuple[GrantEntry, ...]] = Decoder(
 
 def list_application_grants(
     view: View, consumer: str, dataset: str, application: str | None
-) -> list[Grant]:
-    """Return the indexed grants on "publisher/name", oldest first. None stands for the stewards."""
-    entries = read(
-        view, application_grants_key(consumer, dataset, application or _STEWARDS), _ENTRIES
-    )
-    grants = filter(None, (get_grant(view, entry.grant_id) for entry in entries or ()))
-    return sorted(grants, key=lambda grant: (grant.requested.height, grant.grant_id))
+) -> list[tuple[Grant, bytes]]:
+    """Return the indexed grants on "publisher/name" with `GrantEntry.terms`, oldest first.
+
+    The application None stands for the stewards.
+    """
+    key = application_grants_key(consumer, dataset, application or _STEWARDS)
+    entries = read(view, key, _ENTRIES) or ()
+    pairs = [(grant, each.terms) for each in entries if (grant := get_grant(view, each.grant_id))]
+    return sorted(pairs, key=lambda pair: (pair[0].requested.height, pair[0].grant_id))
 
 
 def index_grant(context: Context, grant: Grant) -> None:
     """Update the indexes for a grant that is about to be stored."""
-    before, after = (
-        _list_applications(get_grant(context.state, grant.grant_id)),
-        _list_applications(grant),
-    )
+    previous = get_grant(context.state, grant.grant_id)
+    before, after = _list_applications(previous), _list_applications(grant)
     for application in sorted(before | after):
         key = application_grants_key(grant.consumer, grant.request.dataset_name, application)
         stored = read(context.state, key, _ENTRIES) or ()
         if len(stored) > ENTRIES_MAX:
             continue
-        end_ms = grant.end_ms if application in after else context.time_ms
+        terms, end_ms = grant.request, grant.end_ms
+        if previous is not None and application not in after:
+            terms, end_ms = previous.request, context.time_ms
         entries = [each for each in stored if each.grant_id != grant.grant_id]
-        entries.append(GrantEntry(grant.grant_id, _hash_terms(grant.request), end_ms))
+        entries.append(GrantEntry(grant.grant_id, _hash_terms(terms), end_ms))
         entries.sort(key=lambda each: each.end_ms)
         last_ended = {each.terms: each for each in entries if each.end_ms <= context.time_ms}
         current = [each for each in entries if each.end_ms > context.time_ms]

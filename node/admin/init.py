@@ -41,7 +41,7 @@ from node.replication.credentials.identity import (
 from node.replication.credentials.pkcs11 import Pkcs11Uri
 from node.system.files import make_directory, write_atomically
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
-from node.web.tls_certificate import create_tls_context, tls_files
+from node.web.tls_certificate import tls_files
 
 CONFIG_TEMPLATE = """\
 # Configuration of a Concordat node. All settings are described in node.example.toml, in the
@@ -77,7 +77,7 @@ def init_node(
     rpc_address: str,
     http_listen: str | None = None,
     rpc_listen: str | None = None,
-    tls: tuple[Path, Path] | None = None,
+    tls: tuple[bytes, bytes] | None = None,
     join: GenesisFile | None = None,
     voters: bytes | None = None,
     recovery: RecoveryKey | None = None,
@@ -92,7 +92,7 @@ def init_node(
     The configuration is written last. An error removes the new keys again.
 
     Args:
-        tls: The HTTP API's certificate and key, which are copied into the directory.
+        tls: The HTTP API's certificate and key, in PEM.
         join: The genesis of an existing ledger, which is saved next to the configuration.
         voters: The trust anchor of that ledger, likewise.
         recovery: The department's recovery key, which also decrypts the node's backups. Only its
@@ -111,7 +111,7 @@ def init_node(
     if (directory / "node.toml").exists():
         raise ConfigInvalid(f"{directory / 'node.toml'} already exists", remedy=_EXISTS_REMEDY)
     keys = directory / "keys"
-    has_keys = resume and _has_unused_founder_keys(directory)
+    has_keys = resume and _recover_founder_keys(directory)
     identity = load_identity(keys) if has_keys else create_identity(keys, token=token)
     try:
         enrolment = enrol(
@@ -146,7 +146,7 @@ def _build_config_files(
     rpc_address: str,
     rpc_listen: str | None,
     http_listen: str | None,
-    tls: tuple[Path, Path] | None,
+    tls: tuple[bytes, bytes] | None,
     trust_clock: bool,
 ) -> dict[str, bytes]:
     """Validate the options, and return the content of any TLS files and then of node.toml."""
@@ -155,10 +155,7 @@ def _build_config_files(
     check_host_port("--rpc-listen", rpc_listen)
     http_listen = http_listen or ("0.0.0.0:8400" if tls else HttpSection().listen)
     check_host_port("--http-listen", http_listen)
-    files = {}
-    if tls is not None:
-        create_tls_context(*tls)
-        files = {"https.crt": tls[0].read_bytes(), "https.key": tls[1].read_bytes()}
+    files = {"https.crt": tls[0], "https.key": tls[1]} if tls else {}
     config = CONFIG_TEMPLATE.format(
         department=department,
         rpc_listen=rpc_listen,
@@ -169,14 +166,21 @@ def _build_config_files(
     return files | {"node.toml": config.encode()}
 
 
-def _has_unused_founder_keys(directory: Path) -> bool:
-    """Return True if a directory has keys, and no sign that they belong to a ledger."""
-    enrolments = (path.read_bytes() for path in directory.glob("*.enrolment.json"))
-    return (
-        (directory / "keys/record.key").exists()
-        and not any((directory / name).exists() for name in ("genesis.json", "keys/watermark"))
-        and all(parse_enrolment_file(each).enrolment.ledger_id == NO_LEDGER for each in enrolments)
-    )
+def _recover_founder_keys(directory: Path) -> bool:
+    """Return True if a directory has keys, and no sign that they belong to a ledger.
+
+    An incomplete set that was never enrolled is deleted.
+    """
+    files = [parse_enrolment_file(path.read_bytes()) for path in directory.glob("*.enrolment.json")]
+    if any(file.enrolment.ledger_id != NO_LEDGER for file in files):
+        return False
+    if any(directory.glob("*genesis.json")) or (directory / "keys/watermark").exists():
+        return False
+    is_complete = (directory / "keys/secret.key").exists()  # it is created last
+    if not is_complete and not files:
+        for path in directory.glob("keys/*.key"):
+            path.unlink()
+    return is_complete
 
 
 def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
@@ -190,7 +194,6 @@ def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
     if file.enrolment.ledger_id != NO_LEDGER:
         raise ConfigInvalid(f"{directory} has joined another ledger", remedy=_EXISTS_REMEDY)
     own = file.enrolment.department
-    certificate = options["tls"] and [path.read_bytes() for path in options["tls"]]
     comparisons = {
         "--department": (options["department"], own.department),
         "--title": (options["title"], own.title),
@@ -198,7 +201,7 @@ def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
         "--rpc-address": (options["rpc_address"], own.nodes[0].rpc_address),
         "--rpc-listen": (options["rpc_listen"], config.rpc.listen),
         "--http-listen": (options["http_listen"], config.http.listen),
-        "--tls": (certificate, [path.read_bytes() for path in tls_files(config)]),
+        "--tls": (options["tls"], tuple(path.read_bytes() for path in tls_files(config))),
         "--pkcs11": (options["token"], find_pkcs11_token(config.path(config.node.keys))),
     }
     for option, (given, existing) in comparisons.items():

@@ -23,6 +23,7 @@ from node.admin.init import enrol_without_node, init_hosted_department, init_nod
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
+from node.errors import ConfigInvalid
 from node.replication.credentials.identity import (
     build_record_key_fields,
     enrolment_path,
@@ -30,6 +31,8 @@ from node.replication.credentials.identity import (
     load_signer,
 )
 from node.replication.credentials.pkcs11 import select_token
+from node.system.files import drop_privileges
+from node.web.tls_certificate import create_tls_context
 
 
 def _department_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -43,6 +46,18 @@ def _department_options(command: Callable[..., Any]) -> Callable[..., Any]:
         translation_option,
         pkcs11_option("none"),
     )
+
+
+def _read_tls_files(
+    _ctx: click.Context, _param: click.Parameter, paths: tuple[Path, Path] | None
+) -> tuple[bytes, bytes] | None:
+    if paths is None:
+        return None
+    try:
+        create_tls_context(*paths)
+    except ConfigInvalid as error:
+        raise click.BadParameter(f"{error}. {error.remedy}") from None
+    return paths[0].read_bytes(), paths[1].read_bytes()
 
 
 def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -64,6 +79,7 @@ def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--tls",
             type=(ExistingFile, ExistingFile),
             metavar="CERTIFICATE KEY",
+            callback=_read_tls_files,
             help="Serve HTTPS with these PEM files. They are copied to https.crt and https.key.",
         ),
     )
@@ -111,6 +127,8 @@ def init(
         --rpc-address fisheries.example:7400
     """
     genesis, invitation = _read_invitation(invitation_path) if invitation_path else (None, None)
+    directory = directory.resolve()
+    drop_privileges(directory / "node.toml")
     recovery = RecoveryKey.generate()
     enrolment = init_node(
         directory,

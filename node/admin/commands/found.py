@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -32,18 +33,12 @@ from node.config import Config, load_config
 from node.errors import Unavailable
 from node.replication.credentials.identity import load_genesis
 from node.replication.credentials.pkcs11 import select_token
-from node.system.files import drop_privileges
+from node.system.files import drop_privileges, make_directory
 from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
 
 if TYPE_CHECKING:
     from node.admin.founding.coordinator import Coordinator
-
-GENESIS_TIME_STEP_MS = 6 * 3_600_000
-"""The genesis is dated in steps from the coordinator's enrolment.
-
-A restarted coordinator therefore proposes the same genesis again, but never a stale one.
-"""
 
 
 @click.command()
@@ -90,6 +85,7 @@ def found(
         --coordinator housing.example:7400
     """
     from node.admin.founding.coordinator import Coordinator
+    from node.admin.founding.founder import load_proposal
 
     has_coordinator_options = consortium or consortium_translations or others or voters or settings
     if coordinator and not has_coordinator_options:
@@ -106,15 +102,19 @@ def found(
     config, enrolment = _prepare_node(directory.resolve(), **node)
 
     def assemble(departments: Sequence[EnrolledDepartment]) -> GenesisFile:
-        now_ms = system_time_ms()
-        return assemble_genesis(
+        assemble_at = partial(
+            assemble_genesis,
             departments,
             title=str(consortium),
             translations=consortium_translations,
-            created_ms=now_ms - (now_ms - enrolment.enrolment.created_ms) % GENESIS_TIME_STEP_MS,
             voters=voters,
             settings=settings,
         )
+        if earlier := load_proposal(config):  # after a restart, keep the fingerprint
+            repeated = assemble_at(created_ms=earlier.genesis.created_ms)
+            if repeated.ledger_id == earlier.ledger_id:
+                return repeated
+        return assemble_at(created_ms=system_time_ms())
 
     own = enrolment.enrolment.department
     role = coordinator or Coordinator(own, others, assemble=assemble, notify=_notify)
@@ -124,8 +124,11 @@ def found(
 def _prepare_node(
     directory: Path, *, pkcs11: str | None, **options: Any
 ) -> tuple[Config, EnrolmentFile]:
-    """Create the node unless an earlier run has done so, and become the node's user."""
-    path, token = directory / "node.toml", select_token(pkcs11)
+    """Become the node's user, and create the node unless an earlier run has done so."""
+    path = directory / "node.toml"
+    make_directory(directory)
+    drop_privileges(path)
+    token = select_token(pkcs11)
     if path.exists():
         enrolment = load_founder_enrolment(directory, token=token, **options)
         _notify(f"using the keys in {directory}, and the recovery key that was shown with them")
@@ -139,7 +142,6 @@ def _prepare_node(
             resume=True,
             **options,
         )
-    drop_privileges(path)
     return load_config(path), enrolment
 
 
@@ -147,6 +149,7 @@ def _show_recovery_key(recovery: RecoveryKey) -> None:
     if is_json():  # the command may be killed long before it prints its result
         click.echo(f"recovery key: {recovery.format_for_paper()}")
     print_recovery_key(recovery, is_first=True)
+    click.echo("             Discard any key that an earlier attempt showed")
 
 
 def _run_ceremony(
@@ -184,6 +187,7 @@ def _confirm(genesis: GenesisFile) -> None:
     click.echo(f"fingerprint: {genesis.fingerprint}")
     _notify(f"Hold one telephone call with all founders: {names}.")
     _notify("Nobody signs until each of them has read out this same fingerprint.")
+    _notify("Stay on the call until every founder's command has succeeded.")
     prompt = "To sign, enter the fingerprint that you heard"
     while not matches_fingerprint(click.prompt(prompt, err=True), genesis):
         _notify("That does not match. Unless you mistyped it, tell everybody to press Ctrl-C.")

@@ -11,14 +11,12 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Annotated, Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from contracts.consortium import NODES_MAX
 from ledger.errors import LedgerError
 from ledger.genesis import GENESIS_BYTES_MAX, FounderSignature, NodeDescription
-from ledger.types import Identifier
 from node.errors import ConfigInvalid
 from node.replication.peers.dialer import Dialer, Resolver, explain_dial_error
 from node.replication.peers.tls import create_tls_context
@@ -56,11 +54,10 @@ class Response(msgspec.Struct, frozen=True):
     """The coordinator's response. It has no free text, because founders display it.
 
     Attributes:
-        waiting_for: The founders that have not enrolled or, if there is a genesis, not signed.
         genesis: The content of the genesis file, with either no signature or all of them.
+            None until all founders have enrolled.
     """
 
-    waiting_for: Annotated[tuple[Identifier, ...], msgspec.Meta(max_length=NODES_MAX)] = ()
     genesis: bytes | None = None
     refusal: Refusal | None = None
 

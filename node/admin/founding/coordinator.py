@@ -66,6 +66,12 @@ class Coordinator:
         self._add_signature(request)
         return self._respond(with_signatures=True)
 
+    def list_awaited(self) -> Sequence[str]:
+        """Return the founders that have not enrolled or, once there is a genesis, not signed."""
+        if self._genesis is None:
+            return [name for name in self._founders if name not in self._enrolled]
+        return self._genesis.missing_founders()
+
     def distribute(self, genesis: GenesisFile) -> None:
         """Serve the signed genesis. Save it first, so that a repeated run makes no other one."""
         self._enrolled = {entry.department: entry for entry in genesis.genesis.departments}
@@ -81,9 +87,9 @@ class Coordinator:
 
     def _respond(self, *, with_signatures: bool) -> Response:
         if self._genesis is None:
-            return Response(tuple(name for name in self._founders if name not in self._enrolled))
+            return Response()
         genesis = self._genesis if with_signatures else replace(self._genesis, signatures=())
-        return Response(self._genesis.missing_founders(), genesis.to_json())
+        return Response(genesis.to_json())
 
     def _refuse(self, name: str, source: str, refusal: Refusal) -> Response:
         is_below_limit = name in self._founders or len(self._refused) < UNEXPECTED_NAMES_SHOWN_MAX

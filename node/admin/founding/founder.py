@@ -7,11 +7,14 @@ another thread.
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
+from dataclasses import replace
+from pathlib import Path
 
 from anyio.from_thread import BlockingPortal
 
 from common.connection_faults import diagnose
-from common.founding import check_before_signing
+from common.founding import UnsafeGenesis, check_before_signing
+from ledger.errors import LedgerError
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
 from node.admin.founding.channel import (
     Request,
@@ -41,6 +44,23 @@ class CeremonyFailed(NodeError):
     """The ceremony did not finish on this machine."""
 
     remedy = "Run the same command again. It keeps this node's keys."
+
+
+def load_proposal(config: Config) -> GenesisFile | None:
+    """Return the genesis of an earlier run, with this founder's signature if it has signed."""
+    path = _get_proposal_path(config)
+    return parse_genesis_file(path.read_bytes()) if path.exists() else None
+
+
+def _get_proposal_path(config: Config) -> Path:
+    return config.base / f"{config.node.department}.genesis.json"
+
+
+def _parse_untrusted(content: bytes) -> GenesisFile:
+    try:
+        return parse_genesis_file(content)
+    except LedgerError:  # it may quote the input, which could imitate the prompt
+        raise UnsafeGenesis("genesis", "it is malformed, or from another release") from None
 
 
 class Founder:
@@ -88,6 +108,12 @@ class Founder:
         """
         genesis = next(self._poll(Request(self._enrolment.to_json())))
         check_before_signing(genesis, self._enrolment.enrolment.department, now_ms=system_time_ms())
+        earlier = load_proposal(self._config)
+        if earlier is None or not earlier.signatures:
+            unsigned = replace(genesis, signatures=())
+            write_atomically(_get_proposal_path(self._config), unsigned.to_json())
+        else:
+            self._check_unchanged(genesis, earlier)
         return genesis
 
     def test_connections(self, genesis: GenesisFile) -> dict[str, str | None]:
@@ -107,11 +133,13 @@ class Founder:
 
     def sign(self, confirmed: GenesisFile) -> GenesisFile:
         """Sign a genesis, wait for the other signatures and save it. Raises like `enrol`."""
+        if next(self._poll(Request(self._enrolment.to_json()))).ledger_id != confirmed.ledger_id:
+            raise CeremonyFailed("the coordinator has replaced the genesis, so nothing was signed")
         signer = load_signer(self._keys / "record.key")
         signed = confirmed.signed(self._config.node.department, signer)
+        write_atomically(_get_proposal_path(self._config), signed.to_json())
         for genesis in self._poll(Request(self._enrolment.to_json(), signed.signatures[0])):
-            if genesis.ledger_id != confirmed.ledger_id:
-                raise CeremonyFailed("the coordinator has replaced the genesis that you confirmed")
+            self._check_unchanged(genesis, signed)
             signed = signed.merged([genesis])
             if not signed.signatures_missing:
                 break
@@ -137,6 +165,17 @@ class Founder:
                 "and runs its command again."
             )
 
+    def _check_unchanged(self, genesis: GenesisFile, signed: GenesisFile) -> None:
+        """Keep one key from founding two ledgers."""
+        if genesis.ledger_id != signed.ledger_id:
+            raise CeremonyFailed(
+                "the coordinator has replaced the genesis that you signed",
+                remedy=(
+                    "Ask the other founders why. If all agree to abandon the signed one, move the "
+                    f"content of {self._config.base} away, and start again with new keys."
+                ),
+            )
+
     def _poll(self, request: Request) -> Iterator[GenesisFile]:
         """Repeat a request, report changes of status, and yield every genesis that is returned."""
         shown = ""
@@ -151,9 +190,11 @@ class Founder:
                 )
             else:
                 if response.genesis is not None:
-                    yield parse_genesis_file(response.genesis)
+                    yield _parse_untrusted(response.genesis)
                 step = "enrol" if response.genesis is None else "sign"
-                names = ", ".join(response.waiting_for)
+                names = "the other founders"
+                if isinstance(self._coordinator, Coordinator):
+                    names = ", ".join(self._portal.call(self._coordinator.list_awaited))
                 status = f"waiting for {names} to {step}" if names else shown
             if status != shown:
                 self._notify(status)

@@ -120,7 +120,8 @@ def _list_candidates(
 ) -> list[Grant]:
     """Apply rules 1 to 3, and return at least one grant, oldest first."""
     view, consumer = department.node.executed_view(), department.name
-    grants = application_grants.list_application_grants(view, consumer, dataset, token.application)
+    indexed = application_grants.list_application_grants(view, consumer, dataset, token.application)
+    grants = [grant for grant, _ in indexed]
     if len(grants) > application_grants.ENTRIES_MAX:
         raise Problem("ambiguous-grant", f"there are too many grants on {dataset}; name the grant")
     matching = [each for each in grants if selector.purpose in (None, each.request.purpose)]
@@ -129,9 +130,13 @@ def _list_candidates(
     visible = [each for each in matching if may_see_grant(token, consumer, each)]
     if earlier := [each for each in visible if each.grant_id == selector.earlier_id]:
         return earlier
-    for term in application_grants.DISTINGUISHING_TERMS:
-        if len({getattr(each.request, term) for each in matching}) > 1:
-            raise _ambiguous_grant(dataset, term, visible, has_former=len(visible) < len(matching))
+    if (
+        len(
+            {terms for grant, terms in indexed if selector.purpose in (None, grant.request.purpose)}
+        )
+        > 1
+    ):
+        raise _ambiguous_grant(dataset, matching, visible)
     return matching
 
 
@@ -147,9 +152,15 @@ def _get_latest_request(department: DepartmentContext, token: Token, dataset: st
     raise Problem("grant-required", f"{caller} has no approved grant on {dataset}")
 
 
-def _ambiguous_grant(dataset: str, term: str, visible: list[Grant], *, has_former: bool) -> Problem:
+def _ambiguous_grant(dataset: str, matching: list[Grant], visible: list[Grant]) -> Problem:
+    differences = (
+        term
+        for term in application_grants.DISTINGUISHING_TERMS
+        if len({getattr(each.request, term) for each in matching}) > 1
+    )
+    term = next(differences, "their former terms")
     names = [f"{each.grant_id.hex()[:16]} ({each.request.purpose})" for each in visible]
-    if has_former:
+    if len(visible) < len(matching):
         names.append("a grant that no longer names this application")
     missing = "purpose" if term == "purpose" else "grant"
     return Problem(

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 from support.cluster import build_command, run
+from support.node_user import give_to_node_user, public_directory
 from support.ports import free_ports
 from support.prompted_process import FINGERPRINT, PromptedProcess, confirm_fingerprint
+from support.requirements import needs_root
 
 from node.admin.recovery_key import RecoveryKey
 from node.replication.credentials.identity import load_genesis
@@ -90,7 +92,7 @@ def test_interrupted_runs_are_repeated_with_the_same_keys(founders: Founders) ->
 
     health = founders.start("health")
     confirm_fingerprint(health)
-    health.expect("waiting for housing to sign")
+    health.expect("waiting for the other founders to sign")
     housing.close()
     housing = founders.start("housing")
     assert confirm_fingerprint(housing) == fingerprint
@@ -119,3 +121,16 @@ def test_founder_that_cannot_be_reached_is_reported(founders: Founders) -> None:
     output = housing.finish(1)
     assert "connection to health: the connection was refused" in output
     assert "steward's token: cct_" in output
+
+
+@pytest.mark.parametrize("command", ["init", "found --coordinator=127.0.0.1:1"])
+def test_root_does_not_follow_a_link_of_the_nodes_user(tmp_path: Path, command: str) -> None:
+    needs_root()
+    with public_directory() as directory:
+        give_to_node_user(directory)
+        (directory / "keys").symlink_to(tmp_path)
+        options = ("--department=health", "--title=Health", "--rpc-address=127.0.0.1:2")
+        arguments = build_command("concordat-node", *command.split(), str(directory), *options)
+        with closing(PromptedProcess(arguments, directory / "log")) as process:
+            assert "Permission denied" in process.finish(1)
+    assert list(tmp_path.iterdir()) == []

@@ -192,6 +192,13 @@ async def purpose_does_not_settle_other_differences(app: Application) -> None:
         assert f"differ in {term.replace('_', ' ')}" in problem["detail"]
 
 
+async def terms_count_as_the_application_last_had_them(app: Application) -> None:
+    filtered = await app.grant(row_filter=(RowCondition("registered", "=", ("true",)),))
+    await app.grant()
+    await app.amend(filtered, applications=("another",), row_filter=())
+    await app.expect("ambiguous-grant")
+
+
 async def grant_that_covers_the_request_is_chosen(app: Application) -> None:
     narrow = await app.grant(fields=("name",), modes=("lookup",))
     wide = await app.grant()
@@ -269,6 +276,7 @@ COMMON_STEPS = (
 TABLE_STEPS = (
     grants_that_it_never_had_do_not_count,
     purpose_does_not_settle_other_differences,
+    terms_count_as_the_application_last_had_them,
     grant_that_covers_the_request_is_chosen,
     ordinary_grant_is_preferred_to_an_emergency,
     wrong_names_are_explained,

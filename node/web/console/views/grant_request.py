@@ -206,7 +206,7 @@ def _build_examples(
     public_url = ctx.department.node.config.console.public_url.rstrip("/")
     node_url = public_url or f"{url.scheme}://{url.netloc}"
     grants = list_application_grants(view, grant.consumer, grant.request.dataset_name, None)
-    similar = [each.grant_id for each in grants if each.request.purpose == grant.request.purpose]
+    similar = [each.grant_id for each, _ in grants if each.request.purpose == grant.request.purpose]
     return build_example_requests(grant, dataset, node_url, needs_id=similar != [grant.grant_id])
 
 

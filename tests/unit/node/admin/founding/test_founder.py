@@ -119,10 +119,34 @@ def test_only_the_confirmed_genesis_with_valid_signatures_is_saved(
     ceremony.offer = assemble(ceremony.entries, title="Another").signed("housing", signer)
     with pytest.raises(CeremonyFailed, match="replaced the genesis"):
         ceremony.founder.sign(confirmed)
+    assert not any(request.signature for request in ceremony.requests)
     ceremony.offer = replace_file(confirmed, signatures=ceremony.offer.signatures)
     with pytest.raises(BadSignature):
         ceremony.founder.sign(confirmed)
     assert not (tmp_path / "health/genesis.json").exists()
+    ceremony.offer = assemble(ceremony.entries, title="Another")
+    with pytest.raises(CeremonyFailed, match="replaced the genesis that you signed"):
+        ceremony.founder.enrol()
+
+
+def test_coordinator_cannot_display_a_fingerprint_of_its_choice(
+    ceremony: Ceremony, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake = f"fingerprint: {ceremony.offer.fingerprint}"
+    ceremony.offer = assemble(ceremony.entries, title=fake)
+    with pytest.raises(UnsafeGenesis, match="mistaken for a fingerprint"):
+        ceremony.founder.enrol()
+    monkeypatch.setattr(GenesisFile, "to_json", lambda _: f'{{"{fake}": 1}}'.encode())
+    with pytest.raises(UnsafeGenesis, match="malformed") as error:
+        ceremony.founder.enrol()
+    assert fake not in str(error.value)
+
+
+def test_incomplete_keys_of_a_killed_founder_are_replaced(tmp_path: Path) -> None:
+    (tmp_path / "health/keys").mkdir(parents=True)
+    (tmp_path / "health/keys/checkpoint.key").touch()
+    [node] = create_node(tmp_path, "health", resume=True).enrolment.department.nodes
+    assert load_signer(tmp_path / "health/keys/checkpoint.key").public_key == node.node_id
 
 
 def test_founder_gives_up_at_the_deadline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
