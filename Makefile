@@ -75,7 +75,7 @@ interop-tools: $(STAMP)
 # Root can install everything on Debian, so there a missing prerequisite fails its test.
 NO_SKIPS = $(shell [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && echo CI=true)
 
-test-interop: interop-tools ## Install Keycloak, Chromium, Podman, databases and other third-party tools, and test against them
+test-interop: interop-tools ## Install Keycloak, Chromium, Docker, Kubernetes, databases and other third-party tools, and test against them
 	$(NO_SKIPS) $(PYTEST) -m interop
 
 test-all: interop-tools ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)

@@ -27,7 +27,8 @@ FROM ${BASE} AS node
 LABEL org.opencontainers.image.title="Concordat node" \
       org.opencontainers.image.licenses="Apache-2.0"
 RUN groupadd --gid 10001 concordat \
-    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/concordat --create-home concordat
+    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/concordat --create-home concordat \
+    && install -d -o concordat -g concordat /mnt/backups
 COPY --from=build /opt/concordat /opt/concordat
 ENV PATH=/opt/concordat/bin:$PATH PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
 USER 10001:10001

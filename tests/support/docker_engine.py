@@ -25,6 +25,8 @@ _WHEELS_PORT = 3141
 
 def start_docker(machine: Machine) -> None:
     """Start Docker Engine, and wait until it responds."""
+    # Syncing and deleting the images on a disk takes minutes. This needs about 3 GB of memory.
+    machine.run("mount -t tmpfs -o size=8g,mode=710 tmpfs /var/lib/docker")
     engine = machine.start("dockerd", "exec dockerd --exec-opt native.cgroupdriver=cgroupfs")
 
     def responds() -> bool:

@@ -1,0 +1,1 @@
+"""docker/README.md on Docker Engine and Podman."""
