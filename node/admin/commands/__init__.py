@@ -12,7 +12,7 @@ import sys
 
 import click
 
-from common.click_help import SectionedGroup
+from common.click_options import CONTEXT_SETTINGS
 from node.admin.commands import (
     backup,
     clock,
@@ -25,6 +25,7 @@ from node.admin.commands import (
     server,
     tokens,
 )
+from node.admin.commands.options import JsonGroup
 
 COMMANDS = (
     found.found,
@@ -51,7 +52,8 @@ COMMANDS = (
 
 
 @click.group(
-    cls=SectionedGroup,
+    cls=JsonGroup,
+    context_settings=CONTEXT_SETTINGS,
     commands=COMMANDS,
     sections={
         "For application developers": ("dev",),

@@ -49,7 +49,7 @@ class Founder:
     Args:
         coordinator: Its host:port, or the coordinator itself if this department has that role.
         portal: The event loop.
-        report: Shows a line of progress.
+        notify: Shows a line of progress.
     """
 
     def __init__(
@@ -59,13 +59,13 @@ class Founder:
         coordinator: Coordinator | str,
         *,
         portal: BlockingPortal,
-        report: Callable[[str], None],
+        notify: Callable[[str], None],
     ) -> None:
         self._config = config
         self._enrolment = enrolment
         self._coordinator = coordinator
         self._portal = portal
-        self._report = report
+        self._notify = notify
         self._keys = config.path(config.node.keys)
         self._tls_seed = load_identity(self._keys).tls_seed
         self._deadline = time.monotonic() + CEREMONY_TIMEOUT_S
@@ -126,12 +126,12 @@ class Founder:
                 self._send(Request(self._enrolment.to_json(), is_finished=True))
             return
         self._portal.call(coordinator.release, genesis)
-        self._report(f"handing out the signed genesis, for up to {HANDOUT_TIMEOUT_S} seconds")
+        self._notify(f"handing out the signed genesis, for up to {HANDOUT_TIMEOUT_S} seconds")
         deadline = time.monotonic() + HANDOUT_TIMEOUT_S
         while coordinator.unfinished and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         if coordinator.unfinished:
-            self._report(
+            self._notify(
                 f"warning: {', '.join(sorted(coordinator.unfinished))} may not have the signed "
                 "genesis. A founder who lacks it copies your genesis.json next to its node.toml, "
                 "and runs its command again."
@@ -156,7 +156,7 @@ class Founder:
                 names = ", ".join(response.waiting_for)
                 status = f"waiting for {names} to {step}" if names else shown
             if status != shown:
-                self._report(status)
+                self._notify(status)
                 shown = status
             time.sleep(POLL_INTERVAL_S)
         raise CeremonyFailed(f"the ceremony took more than {CEREMONY_TIMEOUT_S // 3_600} hours")

@@ -66,7 +66,7 @@ class Ceremony:
         [self.port] = free_ports(1)
         self.address = f"127.0.0.1:{self.port}"
         config = load_config(folder / "health/node.toml")
-        self.founder = Founder(config, self.health, self.address, portal=portal, report=print)
+        self.founder = Founder(config, self.health, self.address, portal=portal, notify=print)
 
     def handle(self, request: Request, _source: str) -> Response:
         self.requests.append(request)
@@ -149,7 +149,7 @@ def test_connection_test_requires_the_founders_own_key(ceremony: Ceremony) -> No
 def test_coordinator_hands_out_signatures_only_after_saving(
     ceremony: Ceremony, tmp_path: Path
 ) -> None:
-    coordinator = Coordinator(ceremony.entries[1], ["health"], assemble=assemble, report=print)
+    coordinator = Coordinator(ceremony.entries[1], ["health"], assemble=assemble, notify=print)
 
     def signed_request(file: EnrolmentFile) -> Request:
         name = file.enrolment.department.department
@@ -171,7 +171,7 @@ def test_coordinator_hands_out_signatures_only_after_saving(
 def test_flood_of_strangers_does_not_hide_an_impostor(ceremony: Ceremony) -> None:
     shown: list[str] = []
     coordinator = Coordinator(
-        ceremony.entries[1], ["health"], assemble=assemble, report=shown.append
+        ceremony.entries[1], ["health"], assemble=assemble, notify=shown.append
     )
     identity = identity_for_vault(SEED)
     for name in (*(f"stranger-{number}" for number in range(50)), "housing"):
