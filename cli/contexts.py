@@ -116,5 +116,5 @@ def find_for_url(url: str) -> SavedContext | None:
 
 
 def normalize_url(url: str) -> str:
-    """Return a node's URL without a final slash or `/v1`."""
-    return url.rstrip("/").removesuffix("/v1")
+    """Return a node's URL without a final slash, `/v1` or `/console`."""
+    return url.rstrip("/").removesuffix("/v1").removesuffix("/console")

@@ -221,7 +221,7 @@ def _describe_use(client: Client, details: dict[str, Any]) -> str:
         return f"gets data through the gateway of {details['provider']}"
     if dataset["service"]:
         return f"calls the service at /v1/services/{name} on its own node"
-    command = f"concordat exchange get {details['grant_id'][:16]}"
+    command = f"concordat exchange get {name} --purpose {details['purpose']}"
     query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
     return f"gets data: {command} --case CASE {query}"
 

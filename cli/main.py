@@ -121,7 +121,7 @@ def audit() -> None:
     cls=SectionedGroup,
     sections={
         "For founders": ("enrolment", "assemble", "show", "sign", "merge"),
-        "For delegates": ("status", "propose", "vote", "withdraw", "publish"),
+        "For delegates": ("status", "invite", "propose", "vote", "withdraw", "publish"),
         "For holders of a department's keys": ("add-key", "revoke-key", "recover-key"),
     },
     commands=LazyCommands(

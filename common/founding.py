@@ -18,7 +18,7 @@ CLOCK_SKEW_MS_MAX = 5 * 60_000
 """How far a genesis may be dated ahead of its signer's clock. Nodes trust its timestamp."""
 
 TITLE_DIGITS_MAX = 30
-"""A title and its translations cannot have more digits, so that they cannot imitate a fingerprint."""
+"""Limit for a title with its translations, so that they cannot imitate a fingerprint."""
 
 
 class UnsafeGenesis(LedgerError):

@@ -408,7 +408,7 @@ def enrolment(enrolment_path: Path, output: Output) -> None:
 @node_options
 @format_option
 def invite(url: str, token: str | None, output_path: Path, output: Output) -> None:
-    """Write the invitation file for a new department or node.
+    """Write an invitation for a new department or node.
 
     It contains this ledger's genesis and a trust anchor, for `concordat-node init --join`. It is
     not secret, and the members still vote on the enrolment that comes back.

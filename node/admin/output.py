@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from contextvars import ContextVar
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, TextIO
 
 import click
@@ -44,7 +45,14 @@ def flush_result(value: Any = None) -> None:
     if result is not None and not result.is_printed:
         result.is_printed = True
         content = result.members if value is None else value
-        click.echo(json.dumps(content, indent=2, default=str), file=result.stream)
+        # Only paths are converted. The text of any other object could contain a secret.
+        click.echo(json.dumps(content, indent=2, default=_encode_path), file=result.stream)
+
+
+def _encode_path(value: object) -> str:
+    if not isinstance(value, Path):
+        raise TypeError(f"a result cannot contain {type(value).__name__}")
+    return str(value)
 
 
 @contextmanager

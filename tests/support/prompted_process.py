@@ -8,7 +8,7 @@ from typing import Any
 
 from support.write_load import wait_for
 
-FINGERPRINT = r"fingerprint: +((?:\d{5} ){11}\d{5})"
+FINGERPRINT = r"fingerprint:\s+((?:\d{5} ){11}\d{5})"
 
 
 class PromptedProcess:

@@ -47,9 +47,9 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
             contents = read_backup(stream, key)
     else:
         contents = create_backup(config_path, file)
-    report(backup=file, department=contents.department, created_at=contents.created_at)
+    report(backup=file, department=contents.department, created_ms=contents.created_ms)
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
-    report(f"files:       {', '.join(contents.files)}", files=contents.files)
+    report(f"files:       {', '.join(contents.files)}", files=list(contents.files))
     report(f"vault:       {contents.vault_bytes} bytes", vault_bytes=contents.vault_bytes)
     if contents.token is not None:
         click.echo(f"not in it:   the PIN and the keys of the token {contents.token.token}")
@@ -152,7 +152,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
 
 def _print_losses(contents: "Backup") -> None:
     """Print what a vault from this backup lacks. Only the ledger can tell how much that is."""
-    report(department=contents.department, created_at=contents.created_at)
+    report(department=contents.department, created_ms=contents.created_ms)
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
     click.echo("lost:        what only this node has recorded since then:")
     click.echo("             - whose data it released. Access logs will say that they are")

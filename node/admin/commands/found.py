@@ -69,7 +69,7 @@ def found(
     settings: tuple[Setting, ...],
     **node: Any,
 ) -> None:
-    """Create a node, and found a consortium with other departments.
+    """Create a node, and found a consortium with others.
 
     One founder is the coordinator, and passes --consortium and the options that follow it below.
     The others pass --coordinator. All of them then compare a fingerprint on one telephone call.
@@ -173,7 +173,8 @@ def _run_ceremony(
                 return {}
             with founder.listen():
                 genesis = founder.enrol()
-                _confirm(genesis)
+                with founder.staying_enrolled():
+                    _confirm(genesis)
                 connections = founder.test_connections(genesis)
                 founder.finish(founder.sign(genesis))
                 return connections
@@ -184,7 +185,7 @@ def _run_ceremony(
 def _confirm(genesis: GenesisFile) -> None:
     print_genesis(genesis.genesis)
     names = ", ".join(entry.department for entry in genesis.genesis.departments)
-    click.echo(f"fingerprint: {genesis.fingerprint}")
+    click.echo(f"fingerprint:\n    {genesis.fingerprint}")
     _notify(f"Hold one telephone call with all founders: {names}.")
     _notify("Nobody signs until each of them has read out this same fingerprint.")
     _notify("Stay on the call until every founder's command has succeeded.")
@@ -200,7 +201,9 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     path = config.path(config.node.genesis)
     fingerprint = load_genesis(path).fingerprint
     report(f"founded:     {path} is signed by all founders", genesis=path)
-    report(f"fingerprint: {fingerprint}", fingerprint=fingerprint, connection_errors=connections)
+    report(
+        f"fingerprint:\n    {fingerprint}", fingerprint=fingerprint, connection_errors=connections
+    )
     if not connections:
         click.echo("connections: not tested. Once the nodes run, use `concordat-node doctor`")
     for name, error in connections.items():

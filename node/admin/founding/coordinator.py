@@ -11,10 +11,19 @@ from node.admin.founding.channel import Refusal, Request, Response
 UNEXPECTED_NAMES_SHOWN_MAX = 20
 """Further unexpected names are refused silently. A conflict over a founder's name is shown."""
 
-REFUSALS: dict[Refusal, str] = {
-    "unexpected-name": "it is not one of the founders that the coordinator named",
-    "different-keys": "an enrolment with different keys or details already has this name",
+REFUSALS: dict[Refusal, tuple[str, str]] = {
+    "unexpected-name": (
+        "it is not one of the founders that the coordinator named",
+        "If your --department is wrong, move the directory's content away and start again. If the "
+        "coordinator's --founder is wrong, run your command again once it has been corrected.",
+    ),
+    "different-keys": (
+        "an enrolment with different keys or details already has this name",
+        "Tell the other founders not to sign, because somebody else may be using your name. Ask "
+        "the coordinator to restart its command, and then run yours again.",
+    ),
 }
+"""The reason for each refusal, and the remedy for the refused founder."""
 
 
 class Coordinator:
@@ -95,5 +104,5 @@ class Coordinator:
         is_below_limit = name in self._founders or len(self._refused) < UNEXPECTED_NAMES_SHOWN_MAX
         if name not in self._refused and is_below_limit:
             self._refused.add(name)
-            self._notify(f"warning: refused {name}, from {source}: {REFUSALS[refusal]}")
+            self._notify(f"warning: refused {name}, from {source}: {REFUSALS[refusal][0]}")
         return Response(refusal=refusal)

@@ -4,9 +4,10 @@ The steps block, as the prompt does. The listener and the coordinator run on an 
 another thread.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -116,6 +117,23 @@ class Founder:
             self._check_unchanged(genesis, earlier)
         return genesis
 
+    @contextmanager
+    def staying_enrolled(self) -> Iterator[None]:
+        """Keep sending the enrolment during the context, in case the coordinator restarts."""
+
+        async def repeat() -> None:
+            request = Request(self._enrolment.to_json())
+            while isinstance(self._coordinator, str) and time.monotonic() < self._deadline:
+                await asyncio.sleep(POLL_INTERVAL_S)
+                with suppress(OSError):
+                    await send_request(self._coordinator, self._tls_seed, request)
+
+        task = self._portal.start_task_soon(repeat)
+        try:
+            yield
+        finally:
+            task.cancel()
+
     def test_connections(self, genesis: GenesisFile) -> dict[str, str | None]:
         """Return for each other founder why it is unreachable, or None.
 
@@ -207,12 +225,8 @@ class Founder:
             return self._portal.call(self._coordinator.handle_own, request)
         response = self._portal.call(send_request, self._coordinator, self._tls_seed, request)
         if response.refusal is not None and not request.is_finished:
+            reason, remedy = REFUSALS[response.refusal]
             raise CeremonyFailed(
-                f"{self._config.node.department} was refused: {REFUSALS[response.refusal]}",
-                remedy=(
-                    "Tell the other founders not to sign, because somebody else may be using your "
-                    "name. The coordinator checks its --founder options and restarts its command. "
-                    "Then run yours again."
-                ),
+                f"{self._config.node.department} was refused: {reason}", remedy=remedy
             )
         return response

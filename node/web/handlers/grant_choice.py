@@ -126,7 +126,12 @@ def _list_candidates(
         raise Problem("ambiguous-grant", f"there are too many grants on {dataset}; name the grant")
     matching = [each for each in grants if selector.purpose in (None, each.request.purpose)]
     if not matching:
-        return grants or [_get_latest_request(department, token, dataset)]
+        requests = _list_recent_requests(department, token, dataset)
+        pending = [each for each in requests if each.request.purpose == selector.purpose]
+        if closest := pending[:1] or grants or requests[:1]:  # its denial says what is missing
+            return closest
+        caller = token.application or consumer
+        raise Problem("grant-required", f"{caller} has no approved grant on {dataset}")
     visible = [each for each in matching if may_see_grant(token, consumer, each)]
     if earlier := [each for each in visible if each.grant_id == selector.earlier_id]:
         return earlier
@@ -140,16 +145,11 @@ def _list_candidates(
     return matching
 
 
-def _get_latest_request(department: DepartmentContext, token: Token, dataset: str) -> Grant:
-    """Return a grant that was never approved, whose denial tells the application why."""
+def _list_recent_requests(department: DepartmentContext, token: Token, dataset: str) -> list[Grant]:
     view = department.node.view()
     grant_ids = view.list_items(consumer_grants_list(department.name, *dataset.split("/")))
-    for grant_id in grant_ids.latest(RECENT_REQUESTS_MAX):
-        grant = get_grant(view, grant_id)
-        if grant is not None and may_see_grant(token, department.name, grant):
-            return grant
-    caller = token.application or department.name
-    raise Problem("grant-required", f"{caller} has no approved grant on {dataset}")
+    grants = (get_grant(view, grant_id) for grant_id in grant_ids.latest(RECENT_REQUESTS_MAX))
+    return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
 
 
 def _ambiguous_grant(dataset: str, matching: list[Grant], visible: list[Grant]) -> Problem:

@@ -91,6 +91,10 @@ def test_interrupted_runs_are_repeated_with_the_same_keys(founders: Founders) ->
     assert "already set up" in founders.start("health", "--title", "Other").finish(1)
 
     health = founders.start("health")
+    health.expect(FINGERPRINT)
+    housing.close()
+    housing = founders.start("housing")
+    assert housing.expect(FINGERPRINT)[1] == fingerprint
     confirm_fingerprint(health)
     health.expect("waiting for the other founders to sign")
     housing.close()

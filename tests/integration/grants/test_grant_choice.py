@@ -125,6 +125,8 @@ async def single_grant_is_served_and_denied_as_if_named(app: Application) -> Non
     await app.decide("grant.approve", GrantApprove(grant_id, 1))
     await app.expect(grant_id)
     await app.expect("purpose-mismatch", purpose=OTHER_PURPOSE)
+    await app.request(purpose=OTHER_PURPOSE)
+    await app.expect("grant-not-active", purpose=OTHER_PURPOSE)
     await app.revoke(grant_id)
     await app.expect("grant-revoked")
     await app.expect(await app.grant())

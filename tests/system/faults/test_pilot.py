@@ -141,7 +141,7 @@ def open_receipt(page: "Page") -> None:
     wait_for(lambda: page.reload() and row.count() == 1, "the acknowledgement")
     row.locator('a[href*="/ledger/"]').first.click()
     expect(page.locator("main")).to_contain_text("Population Office")
-    assert "R1001" not in page.content()
+    assert "SYN-0001" not in page.content()
 
 
 def audit(health: Machine, auditor: Machine, fingerprint: str) -> None:

@@ -22,6 +22,9 @@ VERSIONS_MAX = 1_000
 ROWS_MAX = 20
 """Number of differences that are shown per change. The others are counted."""
 
+TEXT_LENGTH_MAX = 500
+"""A longer value is truncated, so that a provider cannot flood the inbox."""
+
 
 class DatasetChange(NamedTuple):
     """Two versions of a dataset that differ."""
@@ -72,7 +75,13 @@ def describe_dataset_change(
     if len(rows) > ROWS_MAX:
         more = _("%(count)s more are not shown.", count=len(rows) - ROWS_MAX)
         rows[ROWS_MAX:] = [Row(_("Other changes"), more)]
-    return effect, rows
+    return effect, [
+        Row(row.label, _shorten(row.text), tuple(map(_shorten, row.changes))) for row in rows
+    ]
+
+
+def _shorten(text: str) -> str:
+    return text if len(text) <= TEXT_LENGTH_MAX else f"{text[: TEXT_LENGTH_MAX - 1]}…"
 
 
 def _pop_parts(declaration: dict[str, Any]) -> dict[str, Any]:

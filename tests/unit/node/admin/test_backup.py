@@ -724,3 +724,11 @@ def test_next_backup_removes_leftovers_of_killed_backup(node_dir: Path) -> None:
     make_backup(node_dir)
     assert not [*(node_dir / "spool" / "backup").iterdir()]
     assert not [*file.parent.glob(f".{file.name}.*")]
+
+
+def test_json_result_names_the_files_without_their_content(node_dir: Path, tmp_path: Path) -> None:
+    BackupKey.derive(RecoveryKey.generate()).save(node_dir / "keys")
+    output = run_ok(
+        "backup", tmp_path / "node.backup", "--config", node_dir / "node.toml", "--json"
+    )
+    assert '"residents.password"' in output and "a password" not in output
