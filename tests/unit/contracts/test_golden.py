@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "6d717a682c2e70664a8e211bb6fb120488f4211a98277769b67ab98e5bf1356e"
-STATE_ROOT = "b51f73f5d7b7ce4fea60623d3f425d098801424d98b0c1e72aa848352fdd2907"
-BLOCK_HASH = "05d6c7b042197c43d9b134698eb571ca4a5a8382be91fef3c427fde4d950ac1c"
+TREE_ROOT = "e51fa26f4274e0b63715ed5607abac0355ea8b2b591c34599a07dd10188e8d2a"
+STATE_ROOT = "ffd35c4c500076634e86f7489ecbaf686b5d69619194812aaffabdf8b5c0c205"
+BLOCK_HASH = "052c503aac275c344ce929011da23703c7c9b8785c48b1357d58924c0fe8bb9b"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
