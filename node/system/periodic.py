@@ -78,11 +78,12 @@ async def _run_to_completion(worker: Worker) -> None:
 async def _attempt(step: Step) -> float | None:
     """Return the step's result, or `RETRY_S` after logging its exception."""
     try:
-        return await step()
+        pause_s = await step()
     except Exception as error:
         if not isinstance(error, SigningUnavailable):
             log.exception("background task failed", error=str(error))
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():  # a failed cleanup replaced the cancellation
-            raise asyncio.CancelledError from error
-        return SIGNING_RETRY_S if isinstance(error, SigningUnavailable) else RETRY_S
+        pause_s = SIGNING_RETRY_S if isinstance(error, SigningUnavailable) else RETRY_S
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():  # the step has swallowed the cancellation
+        raise asyncio.CancelledError
+    return pause_s

@@ -1,6 +1,7 @@
 """`periodic`: intervals, retries and shutdown of background tasks."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from structlog.testing import capture_logs
@@ -71,3 +72,24 @@ def test_exit_awaits_every_cleanup_and_keeps_the_error_of_the_body() -> None:
         assert cleaned_up.is_set()
 
     asyncio.run(scenario())
+
+
+def test_shutdown_ends_a_task_whose_step_has_swallowed_the_cancellation() -> None:
+    """In Python 3.11, `asyncio.wait_for` does that if the result arrives at the same moment."""
+    started, repeated = asyncio.Event(), asyncio.Event()
+
+    async def step() -> float | None:
+        if started.is_set():
+            repeated.set()
+            return DONE
+        started.set()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return None
+
+    async def main() -> None:
+        async with background_tasks([lambda: run_periodically(step, interval_s=0)]):
+            await started.wait()
+
+    asyncio.run(main())
+    assert not repeated.is_set()
