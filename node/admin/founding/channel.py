@@ -104,6 +104,7 @@ async def _respond(
     writer: asyncio.StreamWriter,
 ) -> None:
     try:
+        # asyncio would print a traceback for a handler that is cancelled when the command ends.
         with suppress(OSError, LedgerError, asyncio.CancelledError):
             async with asyncio.timeout(CONNECTION_TIMEOUT_S):
                 if handle is not None:

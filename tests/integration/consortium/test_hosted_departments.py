@@ -15,7 +15,7 @@ import httpx2
 import pytest
 from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import ROLES, bootstrap_cluster, get_recovery_key
-from support.proposals import pass_proposal, write_invitation
+from support.proposals import pass_proposal
 from support.runbook_commands import page_command
 from support.write_load import has_converged, verify, wait_for
 
@@ -87,7 +87,7 @@ def enrol_hosted_department(cluster: Cluster, name: str) -> Department:
     own_folder, folder = private_directory(cluster, name), host.folder / "hosted" / name
     replacements = {
         "transport-keys": own_folder,
-        "invitation.json": write_invitation(cluster, name),
+        "invitation.json": cluster.genesis,
         "transport": name,
     }
     shown = run(page_command("concordat-node enrol transport-keys", replacements))

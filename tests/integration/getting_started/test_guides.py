@@ -487,7 +487,8 @@ def test_copy_stays_current_except_for_the_documented_changes(
 
         source.executescript(MERGED_CHANGES + MISSED_CHANGES)
         assert terminal.run(refresh) == warning
-        assert terminal.run(f"{export} 2>&1 >/dev/null") == warning
+        identity, shown = terminal.run(f"{export} 2>&1 >/dev/null").split("\n", 1)
+        assert identity.startswith("acting as ") and shown == warning
         assert find_differing_keys() == set(re.findall(r"C-\d+", MISSED_CHANGES))
 
         assert terminal.run(replace) == ""
