@@ -69,5 +69,7 @@ def collecting_json() -> Iterator[None]:
         report(error={"code": "failed", "message": str(error) or "aborted", "remedy": ""})
         raise
     finally:
-        flush_result()
-        _result.reset(previous)
+        try:
+            flush_result()
+        finally:
+            _result.reset(previous)

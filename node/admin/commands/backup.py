@@ -69,7 +69,8 @@ def backup_key(config_path: Path) -> None:
     key = BackupKey.derive(read_recovery_key())
     key.save(config.path(config.node.keys))
     report(
-        f"backup key:  future backups are encrypted for {key.recipient}", recipient=key.recipient
+        f"backup key:  future backups are encrypted for {key.recipient}",
+        recipient=str(key.recipient),
     )
 
 
