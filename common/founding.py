@@ -99,8 +99,8 @@ def assemble_genesis(
 def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_ms: int) -> None:
     """Check what a founder cannot see in a new genesis. Raises `LedgerError`.
 
-    Its entry must be exactly its enrolment. With another key in it, whoever assembled the genesis
-    could act as this department.
+    The founder's entry must equal its enrolment. With an additional key in it, the coordinator
+    could impersonate this department.
     """
     genesis = file.genesis
     check_genesis(genesis)

@@ -4,8 +4,8 @@
    Suspended and ended ones count, so that no revocation moves it to another purpose.
 2. A request can narrow them by naming a purpose or a grant.
 3. If the remaining ones differ in one of the `DISTINGUISHING_TERMS`, the request is refused.
-4. Otherwise the oldest that can serve the request is chosen, so that a new grant changes nothing
-   for a running application. Emergency grants come last.
+4. Otherwise the oldest that can serve the request is chosen, so that a running application keeps
+   its grant. Emergency grants come last.
 5. If none can serve it, the closest is chosen, and the provider records its denial as usual.
 """
 
