@@ -39,9 +39,9 @@ nav:
       - Consensus and trust: concepts/consensus-and-trust.md
       - Glossary: concepts/glossary.md
   - Guides:
-      - The example city: guides/example-city.md
-      - Run a pilot: guides/run-a-pilot.md
-      - Building an application: guides/building-an-application.md
+      - The example city: get-started/example-city.md
+      - Run a pilot: get-started/run-a-pilot.md
+      - Building an application: get-started/build-an-application.md
       - Writing to a service: guides/writing-to-a-service.md
       - Exporting a dataset: guides/exporting-data.md
       - Publishing datasets and managing grants: guides/sharing-data.md
@@ -59,6 +59,7 @@ nav:
       - Capacity planning: guides/capacity-planning.md
       - Installing a node: guides/installation.md
       - Founding a consortium: guides/founding-a-consortium.md
+      - Running in containers: guides/containers.md
       - Running on Kubernetes: guides/kubernetes.md
       - Operating a node: guides/operating-a-node.md
       - Working beside an existing gateway: guides/existing-gateway.md
@@ -89,8 +90,8 @@ nav:
       - Format fields: reference/format-fields.md
   - Internals:
       - Architecture: internals/architecture.md
-      - Threat model: internals/threat-model.md
-      - Threat model appendix: internals/threat-model-appendix.md
+      - Threat model: concepts/threat-model.md
+      - Threat model appendix: reference/threat-model-appendix.md
       - Attacks: internals/attacks.md
       - Pitfalls: internals/pitfalls.md
       - Performance: internals/performance.md

@@ -4,7 +4,7 @@
 //     npx -p typescript@5 tsc --target es2022 --module es2022 --strict --outDir build examples/bus-pass.ts
 //     URL=… TOKEN=… node build/bus-pass.js SYN-0001 SYN-0002
 //
-// `concordat-node dev` prints the variables. See docs/guides/building-an-application.md.
+// `concordat-node dev` prints the variables. See docs/get-started/build-an-application.md.
 
 declare const process: { env: Record<string, string>; argv: string[]; exitCode: number };
 

@@ -4,7 +4,7 @@ It queries the registry to check whether each applicant is a registered resident
 
     URL=… TOKEN=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
 
-`concordat-node dev` prints these three variables. docs/guides/building-an-application.md has the
+`concordat-node dev` prints these three variables. docs/get-started/build-an-application.md has the
 full walkthrough.
 """
 

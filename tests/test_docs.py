@@ -163,7 +163,7 @@ def test_every_route_is_documented() -> None:
 
 
 def test_certificate_quorum_table_matches_the_code() -> None:
-    text = section(read("internals/threat-model.md"), "Byzantine voters and certificate quorums")
+    text = section(read("concepts/threat-model.md"), "Byzantine voters and certificate quorums")
     rows = [
         tuple(map(int, row)) for row in re.findall(r"^" + r"\| (\d+) " * 5 + r"\|$", text, re.M)
     ]
@@ -312,15 +312,15 @@ def test_cited_tests_exist() -> None:
     defined: set[str] = set()
     for path in (PROJECT / "tests").rglob("test_*.py"):
         defined |= set(re.findall(r"^def (test_\w+)\(", path.read_text(encoding="utf-8"), re.M))
-    for page in ("internals/threat-model-appendix.md", "internals/pitfalls.md"):
+    for page in ("reference/threat-model-appendix.md", "internals/pitfalls.md"):
         cited = set(re.findall(r"`(test_\w+)`", read(page)))
         assert cited, page
         assert sorted(cited - defined) == [], page
 
 
 def test_every_promise_has_tests() -> None:
-    promises = re.findall(r"^\| \*\*(P\d+)\*\* (.+?) \|", read("internals/threat-model.md"), re.M)
-    text = section(read("internals/threat-model-appendix.md"), "Tests of the promises")
+    promises = re.findall(r"^\| \*\*(P\d+)\*\* (.+?) \|", read("concepts/threat-model.md"), re.M)
+    text = section(read("reference/threat-model-appendix.md"), "Tests of the promises")
     tested = re.findall(r"^\*\*(P\d+)\. (.+?)\.?\*\*.*\n\n- `test_", text, re.M)
     assert promises
     assert tested == promises
@@ -328,15 +328,15 @@ def test_every_promise_has_tests() -> None:
 
 def test_every_section_of_the_threat_model_appendix_belongs_to_a_limit() -> None:
     """The threat model has the only list of limits, and the appendix only adds their details."""
-    limits = section(read("internals/threat-model.md"), "Limits")
-    titles = re.findall(r"\[([^\]]+)\]\(threat-model-appendix\.md#", limits)
-    headings = re.findall(r"^## (.+)$", read("internals/threat-model-appendix.md"), re.M)
+    limits = section(read("concepts/threat-model.md"), "Limits")
+    titles = re.findall(r"\[([^\]]+)\]\(\S*threat-model-appendix\.md#", limits)
+    headings = re.findall(r"^## (.+)$", read("reference/threat-model-appendix.md"), re.M)
     assert headings == ["Tests of the promises", *titles]
 
 
 def defined_numbers() -> list[str]:
     """Return the numbers of pitfalls and promises in their tables, such as "R1" and "P7"."""
-    tables = read("internals/pitfalls.md") + read("internals/threat-model.md")
+    tables = read("internals/pitfalls.md") + read("concepts/threat-model.md")
     return re.findall(r"^\| \*\*([RAP][0-9]+)\*\* ", tables, re.M)
 
 
@@ -418,10 +418,7 @@ def test_commands_cited_in_remedies_exist() -> None:
     assert [name for name in cited if name not in generator.commands()] == []
 
 
-TESTED_GUIDES = sorted(path.name for path in runbook_commands.GUIDES.glob("*.md"))
-
-
-@pytest.mark.parametrize("guide", TESTED_GUIDES)
+@pytest.mark.parametrize("guide", runbook_commands.GUIDES)
 def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
     """In the runbook this covers all programs, and in other guides only Concordat's own."""
     scope = None if guide in runbook_commands.RUNBOOK else guide
@@ -439,7 +436,7 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
             command for command in commands if scope is None or "concordat" in command.split()[0]
         ]
         untested = [command for command in required if command not in run and command not in names]
-        assert untested == [], f"no test runs this command from docs/guides/{guide}: {line}"
+        assert untested == [], f"no test runs this command from {guide}: {line}"
 
 
 def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> None:

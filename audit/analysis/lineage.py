@@ -7,7 +7,7 @@ department is listed for data that only arrived later.
 
 The result is an upper bound on what passed through Concordat: a query may request fewer fields than
 were granted, and voided exchanges are counted. The ledger cannot show what a department does with
-data beyond what it declares (docs/internals/threat-model.md).
+data beyond what it declares (docs/concepts/threat-model.md).
 """
 
 from collections.abc import Iterator

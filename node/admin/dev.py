@@ -518,7 +518,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         "    --case A-1 --where id_number=SYN-0001",
         "",
         f"After editing a node.toml in {base}, run: kill -HUP {os.getpid()}",
-        "Next: docs/guides/building-an-application.md. Press Ctrl-C to stop.",
+        "Next: docs/get-started/build-an-application.md. Press Ctrl-C to stop.",
     ]
     tokens = {name: {role: dev_token(name, role) for role in ROLES} for name in urls}
     report("\n".join(lines), directory=base, urls=urls, tokens=tokens, grant_id=grant_id)

@@ -160,7 +160,7 @@ As the service desk, query the registry's database and call its REST API:
   {curl}/v1/exchanges -H 'Content-Type: application/json' -d '{json.dumps(exchange)}'
   {curl}/v1/services/registry/residence/residents/SYN-0001
 
-docker/README.md explains how to add Prometheus and Grafana, and how to start afresh.
+docs/guides/containers.md explains how to add Prometheus and Grafana, and how to start afresh.
 """
 
 

@@ -37,7 +37,7 @@ def run_dev_consortium(directory: Path) -> Iterator[DevConsortium]:
         command = page_command(
             "concordat-node dev",
             {"/tmp/play": directory / "dev"},
-            guide="building-an-application.md",
+            guide="build-an-application.md",
         )
         command += ["--http-listen", address]
         process = subprocess.Popen(command, stdout=file, stderr=file)

@@ -1,4 +1,4 @@
-"""Extracts commands from the pages in docs/guides, so that tests run them exactly as documented.
+"""Extracts commands from the README and the guides, so that tests run them exactly as documented.
 
 A test selects one command by its prefix (`page_command`, `page_line`), or all commands under a
 heading (`page_section`). Without the `guide` keyword, these functions search all `RUNBOOK` pages.
@@ -14,7 +14,13 @@ from collections.abc import Iterator, Mapping
 from support.cluster import build_command
 from support.paths import PROJECT
 
-GUIDES = PROJECT / "docs" / "guides"
+GUIDES = {
+    path.name: path
+    for pattern in ("README.md", "docs/get-started/*.md", "docs/guides/*.md")
+    for path in sorted(PROJECT.glob(pattern))
+}
+"""The pages whose commands are tested, by file name."""
+
 RUNBOOK = (
     "backups.md",
     "disaster-recovery.md",
@@ -57,7 +63,7 @@ def parse(markdown: str) -> Iterator[tuple[str, list[str]]]:
 def read_guide(guide: str | None = None) -> str:
     """Return the Markdown of a guide, or of all `RUNBOOK` pages."""
     names = RUNBOOK if guide is None else (guide,)
-    return "\n".join((GUIDES / name).read_text(encoding="utf-8") for name in names)
+    return "\n".join(GUIDES[name].read_text(encoding="utf-8") for name in names)
 
 
 def code_blocks(heading: str, *languages: str, guide: str | None = None) -> list[str]:

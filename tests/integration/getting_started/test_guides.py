@@ -263,8 +263,8 @@ def test_readme_exchange_is_proven_to_an_auditor(dev: DevConsortium, terminal: T
     needs_tool("curl")
     log = (dev.genesis.parents[2] / "log").read_text()
     terminal.run(re.findall(r"^ +(export (?!PATH=).*)$", log, re.MULTILINE))
-    request, *audit = page_section("One exchange", guide="../../README.md")
-    shown_response, shown_check = code_blocks("One exchange", "text", guide="../../README.md")
+    request, *audit = page_section("One exchange", guide="README.md")
+    shown_response, shown_check = code_blocks("One exchange", "text", guide="README.md")
 
     response = terminal.run(request)
     assert_shows(shown_response, response)

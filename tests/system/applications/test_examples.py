@@ -1,4 +1,4 @@
-"""The examples in building-an-application.md work, and read the register for every decision."""
+"""The examples in build-an-application.md work, and read the register for every decision."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from support.runbook_commands import code_blocks, page_line
 
 pytestmark = pytest.mark.slow
 
-GUIDE = "building-an-application.md"
+GUIDE = "build-an-application.md"
 DECISIONS = [
     "SYN-0001 gets a pass",
     "SYN-0002 is not registered here: no pass",
@@ -59,7 +59,7 @@ def get_guide_snippet(heading: str, node: DevConsortium) -> str:
 
 
 def test_guide_snippets_request_data_and_check_proof(node: DevConsortium, project: Path) -> None:
-    token = page_line("export TOKEN=", guide="building-an-application.md").partition("=")[2]
+    token = page_line("export TOKEN=", guide="build-an-application.md").partition("=")[2]
     program = get_guide_snippet("Request data from Python", node)
     program += textwrap.indent(get_guide_snippet("Save and check proofs", node), "    ")
     done = run(replace(node, token=token), project, (sys.executable, "-c", program))
@@ -74,7 +74,7 @@ def test_guide_snippet_requests_and_approves_grant(node: DevConsortium, project:
 
 def test_guide_requests_one_field_with_curl(node: DevConsortium, project: Path) -> None:
     needs_tool("curl")
-    command = page_line("curl -s $URL/v1/exchanges", guide="building-an-application.md")
+    command = page_line("curl -s $URL/v1/exchanges", guide="build-an-application.md")
     result = json.loads(run(node, project, ("sh", "-c", command)).stdout)
     assert (result["fields"], result["rows"]) == (["registered"], [[True]])
 

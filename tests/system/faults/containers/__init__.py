@@ -1,1 +1,1 @@
-"""docker/README.md on Docker Engine and Podman."""
+"""docs/guides/containers.md on Docker Engine and Podman."""

@@ -1,4 +1,4 @@
-"""The commands of docker/README.md, and the trial of docker/compose.yaml on either engine.
+"""The commands of docs/guides/containers.md, and the trial of docker/compose.yaml on either engine.
 
 No image registry is needed: Debian's Python, nginx and Prometheus stand in for the official images.
 """
@@ -40,7 +40,7 @@ network_backend = "netavark"
 """
 
 BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
-README = (PROJECT / "docker" / "README.md").read_text(encoding="utf-8")
+README = runbook_commands.read_guide("containers.md")
 READY = "The trial consortium is ready"
 
 

@@ -1,4 +1,4 @@
-"""Three departments follow "Run a department's node" in docker/README.md on Docker Engine.
+"""Three departments follow "Run a department's node" in docs/guides/containers.md on Docker Engine.
 
 They share one machine, so each has its own names and addresses in place of the README's.
 """
