@@ -1,4 +1,4 @@
-"""A provider with a modified node cannot obtain a false acknowledgement (promise P13)."""
+"""A provider with a modified node cannot obtain a false acknowledgement (promise P8)."""
 
 import asyncio
 from collections.abc import Callable, Iterator
