@@ -214,7 +214,7 @@ class Receipt(Format, frozen=True, tag=1):
 class Acknowledgement(Format, frozen=True, tag=2):
     """The consumer's confirmation that it received the committed content.
 
-    It repeats only what the consumer verified (promise P8). Of an external exchange, the consumer
+    It repeats only what the consumer verified (promise P1). Of an external exchange, the consumer
     can verify nothing, and confirms only that it took place.
 
     Attributes:

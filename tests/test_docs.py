@@ -163,7 +163,7 @@ def test_every_route_is_documented() -> None:
 
 
 def test_certificate_quorum_table_matches_the_code() -> None:
-    text = section(read("concepts/threat-model.md"), "Byzantine voters and certificate quorums")
+    text = section(read("concepts/consensus-and-trust.md"), "Quorums")
     rows = [
         tuple(map(int, row)) for row in re.findall(r"^" + r"\| (\d+) " * 5 + r"\|$", text, re.M)
     ]
@@ -281,8 +281,8 @@ def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
     assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
 
 
-def test_emergency_limits_in_the_guide_are_the_defaults() -> None:
-    text = section(read("guides/sharing-data.md"), "Get access in an emergency")
+def test_emergency_limits_in_the_reference_are_the_defaults() -> None:
+    text = section(read("reference/grants.md"), "Emergencies")
     rows = re.findall(r"^\| `([a-z-]+)` \| ([\d,]+)( hours?)? \|", text, re.M)
     documented = {
         name: int(number.replace(",", "")) * (3_600_000 if hours else 1)
@@ -292,8 +292,8 @@ def test_emergency_limits_in_the_guide_are_the_defaults() -> None:
     assert documented == defaults
 
 
-def test_guide_lists_every_value_that_a_policy_can_test() -> None:
-    text = section(read("guides/sharing-data.md"), "Decide requests automatically")
+def test_reference_lists_every_value_that_a_policy_can_test() -> None:
+    text = section(read("reference/grants.md"), "Policies")
     first_column = " ".join(re.findall(r"^\| (`.*?) \|", text, re.M))
     attributes = set(re.findall(r"(\w+): (?:String|Bool|Long|Set)", cedar.SCHEMA))
     condition_attributes = {"field", "operator", "values"}
@@ -318,26 +318,37 @@ def test_cited_tests_exist() -> None:
         assert sorted(cited - defined) == [], page
 
 
-def test_every_promise_has_tests() -> None:
-    promises = re.findall(r"^\| \*\*(P\d+)\*\* (.+?) \|", read("concepts/threat-model.md"), re.M)
-    text = section(read("reference/threat-model-appendix.md"), "Tests of the promises")
-    tested = re.findall(r"^\*\*(P\d+)\. (.+?)\.?\*\*.*\n\n- `test_", text, re.M)
+def threat_model_headings(part: str) -> list[str]:
+    return re.findall(r"^### (.+)$", section(read("concepts/threat-model.md"), part), re.M)
+
+
+def test_every_promise_has_assumptions_and_tests() -> None:
+    promises = threat_model_headings("Promises")
+    appendix = read("reference/threat-model-appendix.md")
     assert promises
-    assert tested == promises
+    assert re.findall(r"^## (.+)$", appendix, re.M) == promises
+    for promise in promises:
+        number = promise.partition(".")[0]
+        text = section(appendix, promise)
+        assert text.startswith("\n**Assumptions.** "), promise
+        assert f"\n### Tests of {number}\n\n- `test_" in text, promise
 
 
 def test_every_section_of_the_threat_model_appendix_belongs_to_a_limit() -> None:
     """The threat model has the only list of limits, and the appendix only adds their details."""
     limits = section(read("concepts/threat-model.md"), "Limits")
     titles = re.findall(r"\[([^\]]+)\]\(\S*threat-model-appendix\.md#", limits)
-    headings = re.findall(r"^## (.+)$", read("reference/threat-model-appendix.md"), re.M)
-    assert headings == ["Tests of the promises", *titles]
+    appendix = read("reference/threat-model-appendix.md")
+    headings = re.findall(r"^### (?!Tests of )(.+)$", appendix, re.M)
+    assert titles
+    assert sorted(headings) == sorted(titles)
 
 
 def defined_numbers() -> list[str]:
-    """Return the numbers of pitfalls and promises in their tables, such as "R1" and "P7"."""
-    tables = read("internals/pitfalls.md") + read("concepts/threat-model.md")
-    return re.findall(r"^\| \*\*([RAP][0-9]+)\*\* ", tables, re.M)
+    """Return the numbers of pitfalls and promises, such as "R1" and "P7"."""
+    pitfalls = re.findall(r"^\| \*\*([RAP][0-9]+)\*\* ", read("internals/pitfalls.md"), re.M)
+    promises = [heading.partition(".")[0] for heading in threat_model_headings("Promises")]
+    return [*pitfalls, *promises]
 
 
 def test_pitfalls_and_promises_are_numbered_consecutively() -> None:

@@ -159,7 +159,7 @@ def run_hostile(rng: RandomSource, *, steps: int, profile: str = "") -> Result:
 
     A hostile learner attacks until the end, and all invariants of an honest cluster must hold. A
     hostile voter may become leader and claim that uncommitted entries are committed
-    (`docs/reference/threat-model-appendix.md`). Unless it does, the others must make progress once
+    (`docs/concepts/consensus-and-trust.md`). Unless it does, the others must make progress once
     it is disconnected. With an even number of voters, no height ever gets two conflicting
     certificates.
     """

@@ -365,7 +365,7 @@ def test_a12_false_commit_is_not_rolled_back_and_does_not_halt_cluster() -> None
     assert node.raft.term == 3
 
 
-# A false vote cannot be proven by a signature (threat model appendix, "Byzantine voters").
+# A false vote cannot be proven by a signature (consensus-and-trust.md, "Byzantine voters").
 
 
 class FalseVote(Cluster):

@@ -1,4 +1,4 @@
-"""The consumer's verification of a release against its certified receipt (promises P1 and P8).
+"""The consumer's verification of a release against its certified receipt (promise P1).
 
 The receipt is read from the consumer's own copy of the ledger, so the provider is not trusted.
 """
