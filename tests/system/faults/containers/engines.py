@@ -1,4 +1,4 @@
-"""The commands of docs/guides/containers.md, and the trial of docker/compose.yaml on either engine.
+"""The commands of docs/guides/containers.md, and the Compose trial on either engine.
 
 No image registry is needed: Debian's Python, nginx and Prometheus stand in for the official images.
 """
@@ -40,15 +40,15 @@ network_backend = "netavark"
 """
 
 BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
-README = runbook_commands.read_guide("containers.md")
+GUIDE = runbook_commands.read_guide("containers.md")
 READY = "The trial consortium is ready"
 
 
-def readme_command(part: str) -> str:
-    """Return the README's command that equals `part`, or else the only one that contains it."""
-    commands = {each for _, found in runbook_commands.parse(README) for each in found}
+def guide_command(part: str) -> str:
+    """Return the guide's command that equals `part`, or else the only one that contains it."""
+    commands = {each for _, found in runbook_commands.parse(GUIDE) for each in found}
     commands = {each for each in commands if each.startswith("docker ")}
-    commands.update(re.findall(r"`(docker [^`]+)`", README))
+    commands.update(re.findall(r"`(docker [^`]+)`", GUIDE))
     if part in commands:
         return part
     [command] = [each for each in commands if part in each]
@@ -116,7 +116,7 @@ class Engine(ABC):
 
 
 class Docker(Engine):
-    """Runs Docker Engine in an isolated machine, with the README's own names and ports."""
+    """Runs Docker Engine in an isolated machine, with the guide's own names and ports."""
 
     def __init__(self, machine: Machine) -> None:
         self.project = "concordat-trial"

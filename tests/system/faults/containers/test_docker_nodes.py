@@ -1,6 +1,6 @@
-"""Three departments follow "Run a department's node" in docs/guides/containers.md on Docker Engine.
+"""Three departments follow "Run a department's node" in docs/guides/containers.md on Docker.
 
-They share one machine, so each has its own names and addresses in place of the README's.
+They share one machine, so each has its own names and addresses in place of the guide's.
 """
 
 import json
@@ -14,7 +14,7 @@ from support.machine import Machine
 from support.prompted_process import PromptedProcess, confirm_fingerprint
 from support.write_load import wait_for
 
-from system.faults.containers.engines import docker_machine, readme_command
+from system.faults.containers.engines import docker_machine, guide_command
 
 pytestmark = [pytest.mark.faults, pytest.mark.interop, pytest.mark.timeout(1800)]
 
@@ -37,9 +37,9 @@ class Department:
         self.recovery_key = ""
 
     def adapt(self, part: str) -> str:
-        """Return the README's command that contains `part`, for this department."""
+        """Return the guide's command that contains `part`, for this department."""
         address = ADDRESSES[self.name]
-        command = readme_command(part).replace("housing.example", address)
+        command = guide_command(part).replace("housing.example", address)
         command = command.replace("housing", self.name).replace("Housing", self.name.title())
         command = re.sub(r"--publish=(127.0.0.1:)?", f"--publish={address}:", command)
         if self.name != "housing":
@@ -82,7 +82,7 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
     with docker_machine(tmp_path_factory.mktemp("docker")) as machine:
         for address in ADDRESSES.values():
             machine.run(f"ip address add {address}/24 dev lan")
-        machine.run(f"cd /checkout; {readme_command('docker build')}")
+        machine.run(f"cd /checkout; {guide_command('docker build')}")
         departments = [Department(machine, name) for name in FOUNDERS]
         found(departments)
         for department in departments:
@@ -163,7 +163,7 @@ def test_starting_node_stops_cleanly(city: City) -> None:
 
 def test_upgrade_keeps_the_data(city: City, grant: str) -> None:
     machine = city["housing"].machine
-    machine.run(f"cd /checkout; touch node/newer.py; {readme_command('docker build')}")
+    machine.run(f"cd /checkout; touch node/newer.py; {guide_command('docker build')}")
     for department in city.values():
         department.run("docker stop")
         department.run("--detach")

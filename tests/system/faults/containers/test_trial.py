@@ -23,7 +23,7 @@ from system.faults.containers.engines import (
     Engine,
     Podman,
     fetch,
-    readme_command,
+    guide_command,
     running_docker,
     running_podman,
 )
@@ -116,7 +116,7 @@ class TrialTests:
             for each in written:
                 record = engine.request(name, f"/v1/records/{each['record_id']}")
                 assert each["record_id"] in json.dumps(record)
-        engine.compose(*shlex.split(readme_command("docker compose exec service-desk"))[2:])
+        engine.compose(*shlex.split(guide_command("docker compose exec service-desk"))[2:])
 
     def test_data_is_kept_until_the_volumes_are_removed(self, engine: Engine) -> None:
         def list_datasets() -> str:
@@ -150,7 +150,7 @@ class TestDocker(TrialTests):
         """Each department has one node, so lookups pause only while one of their parties does."""
         [body] = re.findall(r"-d '(.*)'", engine("logs", engine.container("trial")))
         engine.machine.run("touch /checkout/node/newer.py")
-        engine(*shlex.split(readme_command("docker compose build"))[1:])
+        engine(*shlex.split(guide_command("docker compose build"))[1:])
         responses: list[httpx2.Response] = []
         done = threading.Event()
 
@@ -166,7 +166,7 @@ class TestDocker(TrialTests):
             wait_for(lambda: sum(each.is_success for each in responses[start:]) >= 5, "lookups")
 
         def upgrade(name: str) -> None:
-            engine(*shlex.split(readme_command("up --wait").replace("tax-office", name))[1:])
+            engine(*shlex.split(guide_command("up --wait").replace("tax-office", name))[1:])
             engine("exec", engine.container(name), "python3", "-c", "import node.newer")
             wait_for_lookups()
 
@@ -187,7 +187,7 @@ class TestDocker(TrialTests):
             if response.is_success:
                 assert "Ada Example" in response.text
                 engine.request("tax-office", f"/v1/records/{response.json()['receipt_record']}")
-        engine(*shlex.split(readme_command("audit verify"))[1:])
+        engine(*shlex.split(guide_command("audit verify"))[1:])
 
     def test_crashed_node_is_restarted(self, engine: Docker) -> None:
         engine.send_signal(int(engine.inspect("registry", ".State.Pid")), signal.SIGKILL)
@@ -209,7 +209,7 @@ class TestPodman(TrialTests):
         with running_podman(tmp_path_factory.mktemp("podman")) as podman:
             yield podman
 
-    def test_single_node_runs_as_the_readme_describes(self, engine: Podman) -> None:
+    def test_single_node_runs_as_the_guide_describes(self, engine: Podman) -> None:
         """`test_docker_nodes.py` covers the rest of that section."""
         name, (peer_port, http_port) = f"{engine.project}-single", free_ports(2)
         replacements = {
@@ -220,7 +220,7 @@ class TestPodman(TrialTests):
             "--publish=127.0.0.1:8400:8400": f"--publish=127.0.0.1:{http_port}:8400",
             "--volume=concordat-backups:/mnt/backups": "--tmpfs=/mnt/backups",
         }
-        words = shlex.split(readme_command("docker run --detach"))[1:]
+        words = shlex.split(guide_command("docker run --detach"))[1:]
         founding = """
             concordat-node init . --department housing --title Housing \\
                 --rpc-address housing.example:7400 --http-listen 0.0.0.0:8400
