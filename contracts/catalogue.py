@@ -379,7 +379,7 @@ TEXT_RANGE_ERROR = (
     "%(field)s is text, which has no order, so use = or in. If it holds numbers or dates, the "
     "provider must give it that type: `concordat dataset add` has --type, --null-values, "
     '--decimal-sign and --dates. For a published dataset, see "Correct a field\'s type" in '
-    "docs/guides/sharing-data.md"
+    "docs/reference/grants.md"
 )
 """Why a query or row filter is refused. As text, 9000 would be greater than 150000."""
 

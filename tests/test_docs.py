@@ -269,10 +269,9 @@ def count_lines(*packages: str) -> int:
     return sum(path.read_bytes().count(b"\n") for path in paths)
 
 
-@pytest.mark.parametrize("name", ["README.md", "README.zh-Hans.md"])
-def test_readme_states_the_size_of_the_core_and_the_product(name: str) -> None:
+def test_status_page_states_the_size_of_the_core_and_the_product() -> None:
     """The figures have two significant digits, and may be off by one in the second."""
-    lines = (PROJECT / name).read_text(encoding="utf-8").splitlines()
+    lines = read("concepts/status.md").splitlines()
     [paragraph] = [line for line in lines if "#reading-path" in line]
     core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
     core_packages = re.findall(r"`([a-z/]+)`", paragraph)
@@ -431,8 +430,9 @@ def test_commands_cited_in_remedies_exist() -> None:
 
 @pytest.mark.parametrize("guide", runbook_commands.GUIDES)
 def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
-    """In the runbook this covers all programs, and in other guides only Concordat's own."""
+    """In how-to guides outside the runbook, this covers only Concordat's own programs."""
     scope = None if guide in runbook_commands.RUNBOOK else guide
+    covers_all = scope is None or runbook_commands.GUIDES[guide].parent != DOCS / "guides"
     run: set[str] = set()
     for function, prefix, cited_guide in calls_in("tests", containing="page_"):
         if prefix is None or cited_guide != scope:
@@ -444,10 +444,17 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
     names = generator.commands()  # a sentence may mention a command without running it
     for line, commands in runbook_commands.parse(runbook_commands.read_guide(guide)):
         required = [
-            command for command in commands if scope is None or "concordat" in command.split()[0]
+            command for command in commands if covers_all or "concordat" in command.split()[0]
         ]
         untested = [command for command in required if command not in run and command not in names]
         assert untested == [], f"no test runs this command from {guide}: {line}"
+
+
+def test_ci_runs_the_two_commands_of_the_readme_on_a_fresh_machine() -> None:
+    lines = runbook_commands.page_section("Try it", guide="README.md")
+    commands = " && ".join(line.partition("#")[0].strip() for line in lines)
+    assert f'command="${{2:-{commands}}}"' in (PROJECT / ".ci" / "debian13").read_text()
+    assert "bash .ci/debian13 &" in (PROJECT / ".ci" / "run").read_text()
 
 
 def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> None:

@@ -1,7 +1,7 @@
-"""Runs the commands of the README and of the guides for founders, delegates and stewards.
+"""Runs the commands of the guides for founders, delegates and stewards.
 
 The first group of tests founds a consortium and then administers it. The second group shares one
-development consortium. `tests/system/applications/test_examples.py` runs the code of the
+development consortium. `tests/system/applications/test_tutorial.py` runs the code of the
 application guide, and `tests/system/example_city/test_city.py` the auditor's guides.
 """
 
@@ -21,6 +21,7 @@ from concordat_client import Client, Problem
 from support.cluster import Cluster, Department
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
+from support.paths import PROJECT
 from support.proposals import write_invitation
 from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line, page_section
@@ -259,28 +260,67 @@ def terminal(dev: DevConsortium, tmp_path: Path) -> Terminal:
     )
 
 
-def test_readme_exchange_is_proven_to_an_auditor(dev: DevConsortium, terminal: Terminal) -> None:
-    needs_tool("curl")
-    log = (dev.genesis.parents[2] / "log").read_text()
-    terminal.run(re.findall(r"^ +(export (?!PATH=).*)$", log, re.MULTILINE))
-    request, *audit = page_section("One exchange", guide="README.md")
-    shown_response, shown_check = code_blocks("One exchange", "text", guide="README.md")
+REGISTRY_LOGIN = "concordat login http://127.0.0.1:8404 --token cct_dev-registry-steward"
 
-    response = terminal.run(request)
-    assert_shows(shown_response, response)
-    terminal.variables["EXCHANGE"] = json.loads(response)["exchange_id"]
-    checked = terminal.run(audit)
-    assert_shows(shown_check, checked)
-    evidence = checked + (terminal.directory / "bundle.json").read_text()
-    assert "SYN-0001" not in evidence and "Ada Example" not in evidence
+
+def publish_parking_permits(dev: DevConsortium, terminal: Terminal) -> None:
+    terminal.directory = dev.genesis.parents[1] / "registry"
+    terminal.replacements |= {
+        "/var/lib/concordat": str(terminal.directory),
+        "https://registry.example:8400": "http://127.0.0.1" + terminal.replacements[":8404"],
+    }
+    add_token, log_in = page_section("Log in", guide="publishing-a-table.md")
+    terminal.run(log_in, typed=terminal.run(add_token))
+
+    added = terminal.run(page_section("Publish a file", guide="publishing-a-table.md"))
+    [shown] = code_blocks("Publish a file", "text", guide="publishing-a-table.md")
+    assert_shows(shown, added.replace(str(terminal.directory), "/var/lib/concordat"))
+    checked = terminal.run(page_section("Check the result", guide="publishing-a-table.md"))
+    [shown] = code_blocks("Check the result", "text", guide="publishing-a-table.md")
+    assert_shows(shown, checked)
 
 
 def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
-    added = terminal.run(page_section("Publish a file", guide="sharing-data.md"))
-    assert "01067" in added and "12.5" in added and "registry/parks is published" in added
-    terminal.run(page_section("Connect a data source", guide="sharing-data.md"))
-    sign_in, draft, publish = page_section("Publish a dataset", guide="sharing-data.md")
+    publish_parking_permits(dev, terminal)
+    commands = page_section("Use the command line", guide="grants.md")
+    request, approve, revoke = commands[:3], commands[3:7], commands[10:]
+    sign_in, look_up, amend = commands[7:10]
+    requested, approved = code_blocks("Use the command line", "text", guide="grants.md")
+
+    output = terminal.run(request)
+    assert_shows(requested, output)
+    [terminal.variables["GRANT"]] = re.findall(r"grant ([0-9a-f]{64}): requested", output)
+    assert_shows(approved, terminal.run(approve))
+    rows = terminal.run([sign_in, look_up])
+    assert "Hill" in rows and "expires" not in rows
+    amended = terminal.run(amend)
+    assert "version 2 is not approved yet" in amended and "expires" in amended
+
+    assert "the project has ended" in terminal.run(revoke)
     terminal.run(sign_in)
+    assert "revoked" in terminal.run(look_up, status=3)
+    terminal.run(page_section("Filter the rows", guide="least-privilege.md"))
+
+
+def test_steward_publishes_a_file_with_a_title_and_placeholders(terminal: Terminal) -> None:
+    (terminal.directory / "parks.csv").write_text(
+        "Parks in 2024\npostcode;name;hectares\n01067;Old Park;12,5\n01069;Lakeside;-\n"
+    )
+    terminal.run(REGISTRY_LOGIN)
+    added = terminal.run(
+        "concordat dataset add parks.csv --config /tmp/play/registry/node.toml "
+        "--null-values hectares=- --classification public --sharing open --yes"
+    )
+    assert "01067" in added and "12.5" in added and "registry/parks is published" in added
+
+
+def test_steward_publishes_a_configured_source(dev: DevConsortium, terminal: Terminal) -> None:
+    registry = dev.genesis.parents[1] / "registry"
+    (registry / "trees.csv").write_text("number,species\n1,lime\n2,oak\n")
+    with (registry / "node.toml").open("a") as config:
+        config.write('[sources.trees]\nkind = "csv"\ndataset = "trees"\npath = "trees.csv"\n')
+    terminal.run(["kill -HUP $PID", REGISTRY_LOGIN])
+    draft, publish = page_section("Publish a configured source", guide="publishing-a-table.md")
     path = terminal.directory / "trees.json"
 
     def is_drafted() -> bool:
@@ -288,26 +328,11 @@ def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> Non
         return path.exists()
 
     wait_for(is_drafted, "the node to reload its sources")
-    completed, _ = code_blocks("Publish a dataset", "json", guide="sharing-data.md")
+    reference = (PROJECT / "docs/reference/grants.md").read_text(encoding="utf-8")
+    [completed] = re.findall(r"```json\n(.*?)```", reference, re.DOTALL)
     assert json.loads(completed).keys() == json.loads(path.read_text()).keys()
     path.write_text(completed)
     assert "is certified" in terminal.run(publish)
-
-    requested = terminal.run(page_section("Request a grant", guide="sharing-data.md"))
-    [grant_id] = re.findall(r"grant ([0-9a-f]{64}): requested", requested)
-    terminal.variables["GRANT"] = grant_id
-    terminal.run(page_section("Decide a request", guide="sharing-data.md"))
-    exchange = page_section("Try the grant", guide="sharing-data.md")
-    rows = terminal.run(exchange)
-    assert "lime" in rows and "oak" in rows and "number" not in rows
-    amended = terminal.run(page_section("Amend or renew a grant", guide="sharing-data.md"))
-    assert "version 2 is not approved yet" in amended and "number" in amended
-
-    history = terminal.run(page_section("Suspend or revoke a grant", guide="sharing-data.md"))
-    assert "the project has ended" in history
-    terminal.run(exchange[0])
-    assert "revoked" in terminal.run(exchange[1], status=3)
-    terminal.run(page_section("Grant the least privilege", guide="sharing-data.md"))
 
 
 def test_application_exports_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
@@ -346,7 +371,7 @@ def test_row_filter_answers_yes_or_no_and_withholds_the_value(
     dev: DevConsortium, terminal: Terminal
 ) -> None:
     *grant, yes, no = page_section(
-        "Answer yes or no without releasing the value", guide="sharing-data.md"
+        "Answer yes or no without releasing the value", guide="least-privilege.md"
     )
     [grant_id] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:2]))
     terminal.variables["GRANT"] = grant_id
@@ -379,13 +404,12 @@ def test_row_filter_answers_yes_or_no_and_withholds_the_value(
 
 
 def test_policy_approves_and_refuses_requests(dev: DevConsortium, terminal: Terminal) -> None:
-    [policy] = code_blocks("Decide requests automatically", "cedar", guide="sharing-data.md")
+    [policy] = code_blocks("Write a policy", "cedar", guide="automatic-approval.md")
     (terminal.directory / "residents.cedar").write_text(policy)
-    commands = page_section("Decide requests automatically", guide="sharing-data.md")
-    *publish, sign_in, request, show = commands[:-2]
-    simulated, decided = code_blocks(
-        "Decide requests automatically", "text", guide="sharing-data.md"
-    )
+    publish = page_section("Publish the policy", guide="automatic-approval.md")
+    [simulated] = code_blocks("Publish the policy", "text", guide="automatic-approval.md")
+    sign_in, request, show = page_section("Try the policy", guide="automatic-approval.md")
+    [decided] = code_blocks("Try the policy", "text", guide="automatic-approval.md")
     assert_shows(simulated, terminal.run(publish))
 
     with Client(dev.url, dev.token) as client:
@@ -401,17 +425,19 @@ def test_policy_approves_and_refuses_requests(dev: DevConsortium, terminal: Term
         refused = request_and_wait(f"{request} --mode export")
         assert refused["reason"] == "forbidden by policy: no-exports"
 
-        terminal.run(commands[-2:])
+        terminal.run(page_section("Withdraw the policy", guide="automatic-approval.md"))
         assert client.get_grant(approved["grant_id"])["allows_exchange"]
 
 
 def test_emergency_is_declared_confirmed_and_reviewed(
     dev: DevConsortium, terminal: Terminal
 ) -> None:
-    commands = page_section("Get access in an emergency", guide="sharing-data.md")
-    sign_in, declare, *confirm, look_up, withdraw, review = commands
-    declared, confirmed = code_blocks("Get access in an emergency", "text", guide="sharing-data.md")
-    output = terminal.run([sign_in, declare])
+    confirm = page_section("Confirm the emergency", guide="emergencies.md")
+    *look_up, withdraw = page_section("Use the grant", guide="emergencies.md")
+    review = page_section("Review the emergency", guide="emergencies.md")
+    [declared] = code_blocks("Declare the emergency", "text", guide="emergencies.md")
+    [confirmed] = code_blocks("Confirm the emergency", "text", guide="emergencies.md")
+    output = terminal.run(page_section("Declare the emergency", guide="emergencies.md"))
     assert_shows(declared, output)
     [grant_id] = re.findall(r"grant (\w{64}): ", output)
     terminal.variables["GRANT"] = grant_id
@@ -429,10 +455,13 @@ def test_emergency_is_declared_confirmed_and_reviewed(
 
 def test_open_data_portal_gets_public_datasets(dev: DevConsortium, terminal: Terminal) -> None:
     needs_tool("curl")
-    command = page_section("List datasets in an open-data portal", guide="sharing-data.md")
-    [shown] = code_blocks("List datasets in an open-data portal", "turtle", guide="sharing-data.md")
-    catalogue = terminal.run(command)
-    assert_shows(shown.replace("http://127.0.0.1:8400", dev.url), catalogue)
+    catalogue = terminal.run("curl -s 'http://127.0.0.1:8400/catalogue?format=turtle'")
+    assert_shows(
+        f"<{dev.url}/v1/datasets/tax-office/companies> a dcat:Dataset ; … /RESTRICTED> ; … "
+        f"dcterms:publisher <{dev.url}/catalogue#tax-office> ; "
+        'dcterms:title "Companies", "企业"@zh-Hans ;',
+        catalogue,
+    )
     assert "registry/residents" not in catalogue
 
 
@@ -529,16 +558,27 @@ def test_existing_api_is_published_as_a_table(dev: DevConsortium, terminal: Term
         page_section("Withhold fields of the table", guide="services.md"), status=0
     )
     assert "Ada Example" in rows and "1990-01-31" not in rows
-    refusal = request_and_look_up(
-        page_section("Require consent for the table", guide="services.md"), status=3
-    )
+    with_consent = [
+        "concordat grant request registry/entries --field id_number --field born"
+        " --purpose 'Requested service provision' --legal-basis dpv:Consent"
+        " --application developer-app",
+        "concordat grant approve $GRANT --version 1"
+        " --url http://127.0.0.1:8404 --token cct_dev-registry-steward",
+        "concordat exchange get $GRANT --where id_number=SYN-0001 --case A-17"
+        " --purpose 'Requested service provision' --token cct_dev-service-desk-app",
+    ]
+    refusal = request_and_look_up(with_consent, status=3)
     assert "consent-required" in refusal and "1990-01-31" not in refusal
 
 
 def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Terminal) -> None:
     terminal.replacements[":8406"] = f":{int(dev.url.rpartition(':')[2]) + 6}"
     published = terminal.run(page_section("Publish the service", guide="services.md"))
-    assert "registry/counter is published" in published
+    [shown] = code_blocks("Publish the service", "text", guide="services.md")
+    assert_shows(shown, published)
+    terminal.run(
+        "concordat dataset declare registry/counter --operation 'get_*' --parameter language"
+    )
     grant = page_section("Grant operations", guide="services.md")
     [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(grant[:3]))
     terminal.run(grant[3:])
@@ -548,11 +588,14 @@ def test_existing_api_is_published_and_called(dev: DevConsortium, terminal: Term
     assert response.endswith(body.strip()) and "concordat-receipt: " in response.lower()
     assert (terminal.directory / "certificate.pdf").read_bytes().startswith(b"%PDF-")
 
-    *write, prove, anchor, check = page_section("Write, and prove the filing", guide="services.md")
+    write = page_section("Send an idempotency key", guide="writing-to-a-service.md")
     first, repeated = send_write(terminal, write), send_write(terminal, write)
     assert first == repeated == '{"reference":"M-0001"}'
-    assert "report_move" in terminal.run([prove, anchor, check])
+    prove = page_section("Keep the proof of filing", guide="writing-to-a-service.md")
+    assert "report_move" in terminal.run(prove)
 
-    errors = terminal.run(page_section("Tell the errors apart", guide="services.md")).lower()
+    paths = ("residents/SYN-9999", "openapi.json", "residents/SYN-0001?_method=DELETE")
+    calls = [f'curl -si "$API/{path}" -H "Authorization: Bearer $TOKEN"' for path in paths]
+    errors = terminal.run(calls).lower()
     assert re.findall(r"http/1.1 (\d+)", errors) == ["404", "404", "400"]
     assert re.findall(r"concordat-error: (\S+)", errors) == ["unknown-operation", "invalid-call"]

@@ -111,6 +111,8 @@ def get_types(node: Department, name: str) -> dict[str, str]:
 
 def test_commands_of_the_guide(node: Department, postgresql_url: str) -> None:
     server = shlex.split(page_line("concordat dataset add postgresql:", guide="databases.md"))
+    repeated = page_line("concordat dataset add postgresql:", guide="publishing-a-table.md")
+    assert shlex.split(repeated) == server
     add(node, postgresql_url, *server[4:], typed=f"{PASSWORD}\n{ANSWERS}")
     assert get_types(node, "permits") == {"person": "text"}
     file = shlex.split(page_line("concordat dataset add /srv", guide="databases.md"))
