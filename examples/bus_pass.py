@@ -4,8 +4,8 @@ It queries the registry to check whether each applicant is a registered resident
 
     URL=… TOKEN=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
 
-`concordat-node dev` prints these three variables. docs/get-started/build-an-application.md has the
-full walkthrough.
+`concordat-node dev` prints these three variables. docs/get-started/build-an-application.md builds
+a similar program step by step.
 """
 
 import os

@@ -426,7 +426,7 @@ def test_lookups_are_rate_limited_per_person(tmp_path: Path) -> None:
 
 def test_guide_lists_accesses_with_the_data_tracker_api(tmp_path: Path) -> None:
     needs_tool("curl")
-    heading, guide = "Show access logs with the Data Tracker API", "build-an-application.md"
+    heading, guide = "Show access logs with the Data Tracker API", "consent-and-access-logs.md"
     [shown] = code_blocks(heading, "json", guide=guide)
 
     async def scenario(pair: Pair) -> None:

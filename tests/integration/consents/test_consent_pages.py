@@ -137,7 +137,7 @@ def test_consent_is_given_used_withdrawn_and_proven(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guide: dict[str, Any] = {}
-    [example] = code_blocks("Ask for consent", "python", guide="build-an-application.md")
+    [example] = code_blocks("Ask for consent", "python", guide="consent-and-access-logs.md")
     exec(example, guide)
 
     async def scenario(pair: Pair) -> None:

@@ -1,23 +1,20 @@
-"""The examples in build-an-application.md work, and read the register for every decision."""
+"""The examples for developers work, and read the register for every decision."""
 
-import json
 import os
 import re
 import subprocess
 import sys
-import textwrap
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.dev_consortium import DevConsortium
+from concordat_client import Client, GrantRequest
+from support.dev_consortium import ADA, DevConsortium
 from support.requirements import needs_tool
-from support.runbook_commands import code_blocks, page_line
+from support.runbook_commands import code_blocks
 
 pytestmark = pytest.mark.slow
 
-GUIDE = "build-an-application.md"
 DECISIONS = [
     "SYN-0001 gets a pass",
     "SYN-0002 is not registered here: no pass",
@@ -51,32 +48,37 @@ def test_python_example_decides_applications(node: DevConsortium, project: Path)
     assert check(run(node, project, (*program, *APPLICANTS))) != first, "no response is replayed"
 
 
-def get_guide_snippet(heading: str, node: DevConsortium) -> str:
-    """Return the Python code under a heading of the guide, adapted to the test node's ports."""
-    [code] = code_blocks(heading, "python", guide=GUIDE)
-    port = int(node.url.rpartition(":")[2])
-    return re.sub(r"127\.0\.0\.1:84(\d\d)", lambda match: f"127.0.0.1:{port + int(match[1])}", code)
+def test_guide_snippets_save_bundle_and_check_proof(
+    node: DevConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GENESIS", str(node.genesis))
+    with Client(node.url, "cct_dev-service-desk-app", genesis=node.genesis) as client:
+        result = client.exchange("registry/residents", case="A-17", query=ADA)
+        for heading in ("Save an evidence bundle", "Save and check proofs"):
+            [code] = code_blocks(heading, "python", guide="deploying-an-application.md")
+            exec(code, {"os": os, "client": client, "result": result})
+    assert (tmp_path / "A-17.bundle.json").exists()
 
 
-def test_guide_snippets_request_data_and_check_proof(node: DevConsortium, project: Path) -> None:
-    token = page_line("export TOKEN=", guide="build-an-application.md").partition("=")[2]
-    program = get_guide_snippet("Request data from Python", node)
-    program += textwrap.indent(get_guide_snippet("Save and check proofs", node), "    ")
-    done = run(replace(node, token=token), project, (sys.executable, "-c", program))
-    assert (done.returncode, done.stdout) == (0, "Ada Example\n"), done.stderr
+def test_stewards_request_and_approve_grant_from_python(node: DevConsortium) -> None:
+    request = GrantRequest(
+        provider="tax-office",
+        dataset="companies",
+        applications=["developer-app"],
+        fields=["name", "district"],
+        purpose="dpv:ResearchAndDevelopment",
+        legal_basis="dpv:PublicInterest",
+    )
+    with Client(node.url, node.token) as desk:
+        grant_id = desk.request_grant(request).record_id
 
-
-def test_guide_snippet_requests_and_approves_grant(node: DevConsortium, project: Path) -> None:
-    program = get_guide_snippet("Request and approve a grant", node)
-    done = run(node, project, (sys.executable, "-c", program))
-    assert done.stdout == "approved\n", done.stderr
-
-
-def test_guide_requests_one_field_with_curl(node: DevConsortium, project: Path) -> None:
-    needs_tool("curl")
-    command = page_line("curl -s $URL/v1/exchanges", guide="build-an-application.md")
-    result = json.loads(run(node, project, ("sh", "-c", command)).stdout)
-    assert (result["fields"], result["rows"]) == (["registered"], [[True]])
+    port = int(node.url.rpartition(":")[2]) + 5
+    with Client(f"http://127.0.0.1:{port}", "cct_dev-tax-office-steward") as office:
+        for pending in office.list_grants(awaiting="me"):
+            assert pending["pending"] is not None
+            office.decide(pending["grant_id"], "approve", version=pending["pending"]["version"])
+        assert office.get_grant(grant_id)["status"] == "approved"
 
 
 def test_typescript_example_decides_applications(
