@@ -49,8 +49,7 @@ settings_option = click.option(
     "settings",
     multiple=True,
     callback=_parse_settings,
-    help="A setting as name=value, such as byzantine-voters=1; see "
-    "docs/reference/format-fields.md.",
+    help="A setting as name=value, such as byzantine-voters=1; see docs/reference/settings.md.",
 )
 
 voters_option = click.option(

@@ -134,7 +134,7 @@ REFUSALS: dict[str, ErrorCode] = {
     ),
     "invalid-setting": InvalidRequest(
         "The setting does not exist, is fixed by genesis, or cannot have this value.",
-        "See docs/reference/format-fields.md for the settings and their bounds.",
+        "See docs/reference/settings.md for the settings and their bounds.",
     ),
     "limit-reached": Denied(
         "The consortium or department already has the maximum number of these.",

@@ -44,8 +44,8 @@ from node.system.trusted_time import TrustedTimeFile, system_time_ms
 from node.web.tls_certificate import tls_files
 
 CONFIG_TEMPLATE = """\
-# Configuration of a Concordat node. All settings are described in node.example.toml, in the
-# repository's docker directory or in /usr/share/doc/concordat.
+# Configuration of a Concordat node. The documentation describes all settings, in
+# docs/reference/settings.md and docs/reference/sources.md.
 
 [node]
 department = "{department}"

@@ -60,7 +60,7 @@ class _Connected(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class UpstreamSettings:
-    """Credentials and trust for one upstream. `docs/guides/http-sources.md` describes them."""
+    """Credentials and trust for one upstream. `docs/reference/sources.md` describes them."""
 
     token_file: str | None = None
     username: str | None = None

@@ -55,7 +55,7 @@ _NO_SNAPSHOT = (
 
 @dataclass(frozen=True, kw_only=True)
 class HttpDeclaration(ReaderSettings):
-    """The settings of an HTTP API. `docs/guides/http-sources.md` describes them."""
+    """The settings of an HTTP API. `docs/reference/sources.md` describes them."""
 
     sample: Sample | tuple[Sample, ...] = ()
 

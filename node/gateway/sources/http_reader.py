@@ -66,7 +66,7 @@ _JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 @dataclass(frozen=True, kw_only=True)
 class ReaderSettings(RequestSettings, PaginationSettings, UpstreamSettings):
-    """How to read an API. `docs/guides/http-sources.md` describes the settings."""
+    """How to read an API. `docs/reference/sources.md` describes the settings."""
 
     rows: str = "$"
     single: bool = False

@@ -48,7 +48,7 @@ Parameters = list[tuple[str, Any]]
 
 @dataclass(frozen=True, kw_only=True)
 class RequestSettings:
-    """How to ask an upstream for rows. `docs/guides/http-sources.md` describes the settings."""
+    """How to ask an upstream for rows. `docs/reference/sources.md` describes the settings."""
 
     url: str
     method: Literal["GET", "POST"] = "GET"

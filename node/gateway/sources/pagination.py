@@ -26,7 +26,7 @@ class IncompleteResponse(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class PaginationSettings:
-    """How an upstream paginates its rows. `docs/guides/http-sources.md` describes the settings."""
+    """How an upstream paginates its rows. `docs/reference/sources.md` describes the settings."""
 
     pagination: Literal["none", "link", "cursor", "offset", "page"] | None = None
     next: str | None = None
