@@ -24,7 +24,6 @@ from support.in_process_cluster import bootstrap_cluster
 from support.json_api import Call, JsonApi, json_api
 from support.private_ca import issue_certificates
 from support.requirements import needs_file
-from support.runbook_commands import page_command
 
 from ledger.genesis import Setting
 
@@ -253,8 +252,8 @@ class RecoveryConsortium:
     def sync_mirror(self, *options: str, exit_codes: Container[int] = (0,)) -> str:
         """Create or update the auditor's mirror from the provider's node."""
         node = self.nodes[PROVIDER]
-        instead = {"$HEALTH": node.url, "@health.token": node.tokens["auditor"]}
-        command = page_command("concordat audit sync $HEALTH", instead, guide="auditing.md")
+        command = build_command("concordat", "audit", "sync", node.url)
+        command += ["--token", node.tokens["auditor"], "--genesis", "genesis.json"]
         return self.run([*command, *options], exit_codes=exit_codes)
 
     # Data subjects.

@@ -53,7 +53,7 @@ LOSSES = {
     "day-ahead-at-start": {"ledger time"},
     "day-ahead-while-running": {"ledger time"},
 }
-"""What each event may lose; compare the table in docs/guides/recovery.md.
+"""What each event may lose; see the table in docs/reference/failures.md.
 
 A restore may lose only what happened after the backup.
 """
@@ -293,11 +293,8 @@ def test_mirror_has_each_receipt_once(scenario: Scenario, mirror: str) -> None:
 
 def test_saved_evidence_bundles_are_confirmed(scenario: Scenario, mirror: str) -> None:
     for played in scenario.rounds:
-        command = page_command(
-            "concordat audit check bundle.json --genesis genesis.json --ledger audit-mirror",
-            {"bundle.json": played.bundle, "audit-mirror": mirror},
-            guide="auditing.md",
-        )
+        command = build_command("concordat", "audit", "check", str(played.bundle))
+        command += ["--genesis", "genesis.json", "--ledger", mirror]
         assert played.lookups[0].person in scenario.consortium.run(command)
 
 

@@ -186,7 +186,11 @@ class Auditor:
     def invoke(self, command: str) -> Result:
         """Run a command in this process."""
         _, *arguments = shlex.split(Template(command).substitute(self.variables))
-        environment = {"CONCORDAT_AUDIT_STATE_DIR": str(self.directory / "state"), "COLUMNS": "88"}
+        environment = {
+            "CONCORDAT_AUDIT_STATE_DIR": str(self.directory / "state"),
+            "CONCORDAT_CONFIG_DIR": str(self.directory / "config"),
+            "COLUMNS": "88",
+        }
         with chdir(self.directory):
             return CliRunner().invoke(
                 cli.main.main, arguments, env=environment, catch_exceptions=False

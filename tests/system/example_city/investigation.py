@@ -23,6 +23,13 @@ class Investigation:
     outputs: dict[str, str]
 
 
+def log_in(auditor: Auditor) -> None:
+    """Save a context with the genesis and a trust anchor."""
+    download, login = page_section("Log in", guide="auditing.md")
+    auditor.run_in_shell(download)
+    auditor.run(login)
+
+
 def investigate(city: AuditedCity, directory: Path) -> Investigation:
     """Run the guide's commands in order, taking each id from the output of an earlier one."""
     auditor, outputs = Auditor(city, directory / "auditor"), dict[str, str]()
@@ -34,30 +41,30 @@ def investigate(city: AuditedCity, directory: Path) -> Investigation:
     def copy_id(variable: str, step: str, pattern: str) -> None:
         auditor.variables[variable] = re.findall(pattern, outputs[step])[-1]
 
+    log_in(auditor)
     run("mirror", page_section("Create the mirror", guide="auditing.md"))
-    run("graph", page_section("See who shares with whom", guide="auditing.md"))
-
-    findings, *queries = page_section("Look for anomalies", guide="auditing.md")
-    outputs["findings"] = auditor.run(findings, status=1)
-    copy_id("FINDING", "findings", r"(\w{16}) alert-")
-    copy_id("GRANT", "findings", r"grant id: +(\w{16})")
-    run("grant", queries)
 
     sync, subject = page_section("List the accesses to one person", guide="auditing.md")
     accesses = auditor.list_accesses(sync, subject)
     assert accesses.exit_code == (4 if "INCOMPLETE" in accesses.stdout else 0), accesses.output
     outputs["accesses"] = accesses.stdout
     copy_id("EXCHANGE", "accesses", r"exchange_id +(\w{16})")
+    copy_id("GRANT", "accesses", r"exchange_id .*\ngrant_id +(\w{16})")
 
-    openings, *bundle, find = page_section(
-        "Ask the departments to open their receipts", guide="auditing.md"
-    )
-    run("provider", [openings])
-    run("consumer", bundle)
+    run("consumer", page_section("Find out who asked", guide="auditing.md"))
+
+    find, findings = page_section("Look for anomalies", guide="auditing.md")
     run("official", [find])
+    outputs["findings"] = auditor.run(findings, status=1)
+    copy_id("FINDING", "findings", r"(\w{16}) alert-")
 
     outputs |= _hand_over_evidence(auditor, Auditor(city, directory / "third-party"))
-    run("report", page_section("Write a report", guide="auditing.md"))
+    recount = page_section(
+        "Do a provider's receipts match the requests?", guide="routine-audits.md"
+    )
+    run("provider", recount)
+    run("report", page_section("Reports", guide="routine-audits.md"))
+    run("close", page_section("Close the investigation", guide="auditing.md"))
     return Investigation(auditor, outputs)
 
 

@@ -34,7 +34,7 @@ from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay
 from support.paths import PROJECT
 from support.ports import free_ports
-from support.runbook_commands import code_blocks, page_section
+from support.runbook_commands import code_blocks, page_line, page_section
 
 from common.statistics.metrics import Totals
 from system.example_city import city_tour
@@ -58,6 +58,7 @@ from system.example_city.investigation import (
     investigate,
     list_documented_words,
     list_words,
+    log_in,
 )
 
 APP = PROJECT / "examples" / "city"
@@ -96,6 +97,7 @@ def city() -> Iterator[AuditedCity]:
 def auditor(city: AuditedCity, tmp_path_factory: pytest.TempPathFactory) -> Auditor:
     """An auditor who has created her mirror."""
     auditor = Auditor(city, tmp_path_factory.mktemp("routine") / "auditor")
+    log_in(auditor)
     sync, _ = page_section("Create the mirror", guide="auditing.md")
     assert "Verified up to block" in auditor.run(sync)
     return auditor
@@ -199,22 +201,35 @@ def test_key_figures_match_what_the_city_did(city: AuditedCity, auditor: Auditor
 
 
 @on_city
+def test_guide_creates_a_token_for_an_auditor(city: AuditedCity) -> None:
+    command = page_line("concordat-node token add", guide="auditing.md")
+    config = city.town["health"].folder / "node.toml"
+    assert "cct_" in run_command(*command.split(), f"--config={config}")
+
+
+@on_city
 def test_investigation_finds_the_denied_searches(investigation: Investigation) -> None:
     outputs, searches = investigation.outputs, len(incident.SEARCH_THRESHOLDS)
     finding = " ".join(outputs["findings"].split())
     assert f"tax-office/incomes: {searches} of {searches + HOUSING_LOOKUPS}." in finding
     assert "departments: housing" in finding and "1 open" in finding
-    assert re.search(rf"mode-not-granted\W+{searches}\b", outputs["grant"])
+    denials = investigation.auditor.rows(
+        'concordat audit sql "SELECT code, sum(count)::INTEGER AS requests FROM outcomes '
+        "WHERE kind = 'denial' AND starts_with(grant_id, '$GRANT') GROUP BY code\""
+    )
+    assert denials == [{"code": "mode-not-granted", "requests": searches}]
 
 
 @on_city
-def test_investigation_draws_the_documented_graph(investigation: Investigation) -> None:
+def test_guide_draws_the_documented_graph(auditor: Auditor) -> None:
     def list_rows(path: Path) -> set[str]:
         picture = path.read_text(encoding="utf-8")
         assert f"incomes to housing: 1 grants, 1 in force, {HOUSING_LOOKUPS} exchanges" in picture
         return set(re.findall(r"<title>(\S+) to ", picture))
 
-    drawn = list_rows(investigation.auditor.directory / "sharing.svg")
+    draw, *_ = page_section("Follow data through the sharing graph", guide="routine-audits.md")
+    auditor.run(draw)
+    drawn = list_rows(auditor.directory / "sharing.svg")
     assert drawn == list_rows(APP.parents[1] / "docs" / "images" / "sharing-graph.svg")
     assert not any(row.endswith("/access-log") for row in drawn)
 
@@ -241,9 +256,10 @@ def test_investigation_leaves_its_reasons_on_the_ledger(
 ) -> None:
     auditor = investigation.auditor
     assert auditor.rows("concordat audit findings") == []
-    *_, own_accesses = page_section("Write a report", guide="auditing.md")
-    logged = {(row["department"], row["act"]) for row in auditor.rows(own_accesses)}
-    assert {("housing", "exchanges-shown"), ("tax-office", "queries-shown")} <= logged
+    events = auditor.rows("concordat audit sql 'SELECT * FROM admin_events'")
+    logged = {(row["department"], row["act"], row["reason"]) for row in events}
+    assert ("housing", "exchanges-shown", "complaint 7") in logged
+    assert ("tax-office", "queries-shown", "yearly audit") in logged
 
 
 @on_city
@@ -253,6 +269,8 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
     auditor, outputs = investigation.auditor, investigation.outputs
     assert f"Exchange {auditor.variables['EXCHANGE']}" in outputs["bundle"]
     assert f": {HOUSING_LOOKUPS} exchanges in " in outputs["receipts"]
+    for step in ("consumer", "bundle", "receipts"):
+        assert re.search(r"anchor +height", outputs[step]) and "discarded" not in outputs[step]
     assert "forged.json proves nothing" in outputs["forgery"]
     for name in ("bundle.json", "receipts.json"):
         public = (auditor.directory / name).read_text(encoding="utf-8")
@@ -263,8 +281,8 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
 @pytest.mark.parametrize(
     ("heading", "steps"),
     [
-        ("Look for anomalies", ("findings", "grant")),
-        ("Ask the departments to open their receipts", ("provider", "consumer", "official")),
+        ("Find out who asked", ("consumer",)),
+        ("Look for anomalies", ("official", "findings")),
         ("Get evidence for one exchange", ("bundle", "receipts", "forgery")),
     ],
 )
@@ -378,7 +396,8 @@ def test_guide_compares_all_nodes(auditor: Auditor) -> None:
 
 @on_city
 def test_guide_proves_one_exchange(city: AuditedCity, auditor: Auditor) -> None:
-    prove, _, check, *_ = page_section("Get evidence for one exchange", guide="auditing.md")
+    check = "concordat audit check bundle.json --ledger audit-mirror"
+    prove, *_ = page_section("Get evidence for one exchange", guide="auditing.md")
     auditor.run(prove.replace("$EXCHANGE", city.exchange_id))
     text = " ".join(auditor.run(check).split())
     assert re.search(rf"civil-affairs released data from .*{RESIDENTS}\) to health", text)
@@ -389,7 +408,7 @@ def test_guide_proves_one_exchange(city: AuditedCity, auditor: Auditor) -> None:
 @on_city
 def test_guide_follows_data_through_the_sharing_graph(city: AuditedCity, auditor: Auditor) -> None:
     heading = "Follow data through the sharing graph"
-    reach, leak, export = page_section(
+    draw, reach, leak = page_section(
         "Follow data through the sharing graph", guide="routine-audits.md"
     )
     served = city.day.served
@@ -401,10 +420,10 @@ def test_guide_follows_data_through_the_sharing_graph(city: AuditedCity, auditor
     received = {f"{PORTAL}/journeys": "day, journey, nights, plate"}
     assert exposed == (received if served["south-gate"] else {})
     assert (
-        received[f"{PORTAL}/journeys"] in code_blocks(heading, "text", guide="routine-audits.md")[1]
+        received[f"{PORTAL}/journeys"] in code_blocks(heading, "text", guide="routine-audits.md")[0]
     )
 
-    auditor.run(export)
+    auditor.run(draw.replace(".svg", ".graphml"))
     graph = nx.read_graphml(auditor.directory / "sharing.graphml")
     assert set(graph.successors("tax-office/incomes")) == {PORTAL, "housing"}
 
