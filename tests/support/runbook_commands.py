@@ -29,6 +29,7 @@ RUNBOOK = (
     "monitoring.md",
     "operating-a-node.md",
     "recovery.md",
+    "troubleshooting.md",
     "upgrading.md",
 )
 """The guides for operators of a node."""

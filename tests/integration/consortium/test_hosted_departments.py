@@ -285,7 +285,8 @@ def test_hosted_department_votes_with_own_key_and_host_cannot(cluster: Cluster) 
     ]
     keys = private_directory(cluster, CONSUMER) / "keys"
     replacements = {"PROPOSAL": proposal, "transport-keys/keys": keys}
-    run([*page_command("concordat consortium vote", replacements), *other_node_options(cluster)])
+    vote = page_command("concordat consortium vote PROPOSAL yes --keys", replacements)
+    run([*vote, *other_node_options(cluster)])
     shown = cluster["health"].client("delegate").get(f"/v1/proposals/{proposal}")
     assert shown["proposer"] == PROVIDER and shown["approvals"] == 2
     with pytest.raises(DemoFailed, match="no department on the ledger holds the key"):

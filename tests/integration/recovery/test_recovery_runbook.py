@@ -5,6 +5,7 @@ the node accepts writes again.
 """
 
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -21,7 +22,7 @@ import pytest
 from support import event_loop
 from support.cluster import Cluster, build_command
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
-from support.runbook_commands import page_section
+from support.runbook_commands import page_line, page_section
 from support.write_load import has_converged, offer, verify, wait_for
 
 from cli.output import CommandError
@@ -72,10 +73,25 @@ class RunbookCluster:
             output += done.stdout
         return output
 
+    def run_at(self, department: str, command: str, typed: str = "") -> str:
+        """Run a command on a department's server, with the login that was saved there."""
+        folder = self.cluster[department].folder
+        done = subprocess.run(
+            build_command(*shlex.split(command)),
+            cwd=folder,
+            env=os.environ | {"CONCORDAT_CONFIG_DIR": str(folder / "logins")},
+            input=typed,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+        return done.stdout
+
     def admit_new_node(self) -> None:
         """Start housing's new node, propose its admission as documented, and cast one ballot."""
         self.housing.start()
-        self.run(page_section("Admit the replacement node"))
+        self.run([page_line("concordat consortium propose replace-node")])
         delegate = self.cluster["tourism"].client("delegate")
         [proposal] = self.health.client("delegate").get("/v1/proposals", status="open")["items"]
         path = f"/v1/proposals/{proposal['proposal_id']}"
@@ -205,14 +221,45 @@ def test_lost_tokens(harness: RunbookCluster) -> None:
 
 def test_lost_machine_or_disk(harness: RunbookCluster) -> None:
     """The new machine has only the backup and the recovery key on paper."""
+    [old_key] = re.findall(r"record +(\w+)", harness.run(["concordat-node public-keys"]))
     harness.housing.stop()
     old, new = harness.housing.folder, harness.housing.folder.with_name("new-machine")
     shutil.rmtree(old)
     old.mkdir()
-    with timed_recovery(page_section("Lost machine or disk")) as commands:
+    with timed_recovery([page_line("concordat-node restore housing.backup")]) as commands:
         harness.run([command.replace("/var/lib/concordat", str(new)) for command in commands])
         harness.housing.folder = new
-        harness.admit_new_node()
+        harness.housing.start()
+        follow_admission_steps(harness, old_key)
+        harness.assert_recovered()
+
+
+def follow_admission_steps(harness: RunbookCluster, old_key: str) -> None:
+    """Run every command from the delegates' first login to the new backup."""
+    add_token, log_in, propose, show, vote, doctor, list_keys, revoke, back_up = page_section(
+        "Admit the replacement node"
+    )
+
+    def log_in_delegate(name: str) -> None:
+        command = log_in.replace("https://health.example:8400", harness.cluster[name].url)
+        harness.run_at(name, command, typed=harness.run_at(name, add_token))
+
+    log_in_delegate("health")
+    log_in_delegate("tourism")
+    shutil.copy(harness.housing.folder / "housing.enrolment.json", harness.health.folder)
+    [proposal] = re.findall(r"proposal (\w+) is open", harness.run_at("health", propose))
+    tourism = harness.cluster["tourism"].client("delegate")
+    wait_for(lambda: tourism.get("/v1/proposals", status="open")["items"], "the proposal")
+    assert "Fingerprint:" in harness.run_at("tourism", show.replace("PROPOSAL", proposal))
+    assert "is decided" in harness.run_at("tourism", vote.replace("PROPOSAL", proposal))
+
+    harness.cluster.wait_ready(harness.housing)
+    log_in_delegate("housing")
+    assert "records are being certified" in harness.run_at("housing", doctor)
+    assert old_key[:16] in harness.run_at("housing", list_keys)
+    harness.run_at("housing", revoke.replace("OLD_KEY", old_key[:16]))
+    assert old_key[:16] not in harness.run_at("housing", list_keys)
+    harness.run_at("housing", back_up.replace("/mnt/backups/", ""))
 
 
 def test_stolen_record_keys(harness: RunbookCluster) -> None:

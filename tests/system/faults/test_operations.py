@@ -183,13 +183,13 @@ def replace_machine(site: Site, package: str, paper: str) -> None:
     copy_file(package, tourism, new)
     new.run("cd /root/concordat && " + page_line("sudo apt-get install"))
     copy_file("/mnt/backups/housing.backup", old, new)
-    [restore] = page_section("Lost machine or disk")
+    restore = page_line("concordat-node restore housing.backup")
     new.run(f"cd /mnt/backups && {restore}", typed=f"{paper}\n")
     new.run("systemctl start concordat")
     copy_file(f"{STATE}/housing.enrolment.json", new, health)
     for each in (health, tourism):
         each.run(f"cd {STATE} && concordat-node token add mayor --role delegate > /root/token")
-    [propose] = page_section("Admit the replacement node")
+    propose = page_line("concordat consortium propose replace-node")
     health.run(f"cd {STATE} && CONCORDAT_TOKEN=@/root/token {propose}")
     status = "CONCORDAT_TOKEN=@token concordat consortium status --format json"
     wait_for(lambda: "replace-node" in tourism.run(status), "the proposal to come to tourism")
