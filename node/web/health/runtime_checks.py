@@ -565,6 +565,8 @@ class Health:
     def _missing_voters(self) -> NotReadyReason | None:
         """Name the unreachable voters, if no block can be certified without some of them."""
         node = self._node
+        if node.identity.node_id not in node.replica.members:
+            return None  # the voters ignore this node, so their silence means nothing
         connected = frozenset() if node.network is None else node.network.connected
         for voters in node.tip().voters.sets():
             byzantine_voters = node.genesis.genesis.byzantine_voters

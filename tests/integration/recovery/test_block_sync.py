@@ -68,6 +68,8 @@ async def _remedy_without_known_nodes(config: Path) -> str:
             department.node.peer_monitor.unreachable[peer] = KEY_MISMATCH
         obstacle = department.health.not_ready_reason()
         assert obstacle is not None and "has not been admitted" in obstacle.text
+        remedies = [check.remedy for check in department.health.live_checks()]
+        assert "recover-ledger" not in " ".join(remedies)
         return obstacle.remedy
 
 
