@@ -432,5 +432,5 @@ def _load_json(file: Any) -> Any:
         return json.load(file)
     except ValueError as error:
         raise CommandError(
-            f"{file.name} is not JSON: {error}", "See docs/reference/format-fields.md."
+            f"{file.name} is not JSON: {error}", "See docs/reference/grants.md."
         ) from None

@@ -15,7 +15,7 @@ EXIT_CODES = {
     "1": "finding: a ledger or proof is invalid, or another check failed",
     "2": "usage error",
     "3": "could not run: an unreachable node, a refused request, an unreadable file",
-    "4": "unconfirmed: correctly signed, but possibly with former voters' keys",
+    "4": "unconfirmed: incomplete, or possibly signed with former voters' keys",
 }
 
 AUDIT_SUMMARIES = {

@@ -473,8 +473,8 @@ REFUSALS: dict[str, ErrorCode] = {
     "mode-not-granted": Denied(
         "The grant does not allow this kind of query: a lookup names its data subjects, a search "
         "has other conditions, and an export has none.",
-        "Name the data subjects with = or in on a subject field, or request the mode in an "
-        "amendment.",
+        "Request the mode in an amendment, or change the query. A lookup uses = or in on a subject "
+        "field, or on any field if the dataset has none.",
     ),
     "application-not-granted": Denied(
         "The grant does not name the application that requested the exchange.",
