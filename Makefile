@@ -105,7 +105,7 @@ docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CH
 	PYTHONPATH=tests:client:examples $(BIN)/python -m docs.generate $(if $(CHECK),--check)
 	$(BIN)/mkdocs build --strict
 
-screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 15 minutes; PARTS=console or town
+screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 20 minutes; PARTS=console, town or readme
 	PYTHONPATH=tests:client:examples $(BIN)/python -m system.browser.screenshots $(PARTS)
 
 messages: $(STAMP) ## Extract translatable messages into common/locale

@@ -1,9 +1,10 @@
 """Takes screenshots of a running city. `make screenshots` updates those in `docs/images`.
 
-    python -m system.browser.screenshots [console] [town] [--minutes N] [--output DIRECTORY]
+    python -m system.browser.screenshots [console] [town] [readme] [--output DIRECTORY]
 
 `console` captures the five departments of the demo, and `town` the example city after a simulated
-day. To capture every page state at each screen size for review:
+day. `readme` takes the README's three pictures, in a city of each language. To capture every page
+state at each screen size for review:
 
     python -m system.browser.screenshots review --output DIRECTORY
 """
@@ -11,7 +12,7 @@ day. To capture every page state at each screen size for review:
 import asyncio
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -32,7 +33,7 @@ from system.browser.palette import quantize
 from system.browser.portal import sign_in_until_complete
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Browser, Page, ViewportSize
 
 IMAGES_DIR = PROJECT / "docs" / "images"
 
@@ -42,18 +43,30 @@ UNPUBLISHED = {"sign-in"}
 TRAVELLER = "SYN-000010"
 """Books the journey, so that the visitor's access log stays short."""
 
+PHONE: "ViewportSize" = {"width": 390, "height": 780}
 
-def capture(city: RunningCity, state: PageState, directory: Path, language: str = "en") -> None:
-    """Capture a page's first screen as `NAME.png`, or `NAME.LANGUAGE.png` if not in English."""
+
+def save(page: "Page", directory: Path, name: str, language: str = "en") -> None:
+    """Save what the page shows as `NAME.png`, or `NAME.LANGUAGE.png` if not in English."""
+    stem = name if language == "en" else f"{name}.{language}"
+    (directory / f"{stem}.png").write_bytes(quantize(page.screenshot()))
+
+
+def submit(page: "Page") -> None:
+    with page.expect_navigation():
+        page.click(".first")
+
+
+def capture(city: RunningCity, state: PageState, directory: Path) -> None:
+    """Capture a page's first screen."""
     is_dashboard = state.path.startswith("/console/overview")
     width, height = (1440, 900) if is_dashboard else (1280, 840)
     page = city.person(state, viewport={"width": width, "height": height})
-    city.open(page, state, language)
+    city.open(page, state)
     page.wait_for_load_state("networkidle")  # seals are filled once their proofs are verified
     if is_dashboard:  # it updates itself until the statistics have caught up
         page.locator("#status .normal").wait_for(timeout=600_000)
-    name = state.name if language == "en" else f"{state.name}.{language}"
-    (directory / f"{name}.png").write_bytes(quantize(page.screenshot()))
+    save(page, directory, state.name)
     page.context.close()
 
 
@@ -93,8 +106,7 @@ def run_town(directory: Path, minutes: float) -> Iterator[tuple[Town, SimulatedD
 def capture_dashboards(browser: "Browser", town: Town, directory: Path) -> None:
     """Capture the example city's dashboards, with their default period."""
     city = RunningCity(town, browser, {})
-    for language in LANGUAGES:
-        capture(city, PageState("town-overview", "/console/overview"), directory, language)
+    capture(city, PageState("town-overview", "/console/overview"), directory)
     register = "/console/overview/datasets/civil-affairs/residents"
     capture(city, PageState("town-dataset", register), directory)
     capture(city, PageState("town-alerts", "/console/alerts"), directory)
@@ -102,37 +114,43 @@ def capture_dashboards(browser: "Browser", town: Town, directory: Path) -> None:
 
 def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
     """Capture the portal at phone size, during an epidemic."""
-    page = browser.new_page(base_url=town.app, viewport={"width": 390, "height": 780})
-
-    def submit() -> None:
-        with page.expect_navigation():
-            page.click(".first")
-
-    def save(name: str) -> None:
-        (directory / f"town-{name}.png").write_bytes(quantize(page.screenshot()))
-
+    page = browser.new_page(base_url=town.app, viewport=PHONE)
     page.request.post("/sign-in", form={"card": TRAVELLER})
     page.goto("/journeys")
     page.fill("#phone", "555 0100")
-    submit()
-    submit()
+    submit(page)
+    submit(page)
     page.locator(".slips").scroll_into_view_if_needed()
-    save("journey")
+    save(page, directory, "town-journey")
 
-    # Seven accesses: the Housing Bureau's two, three for the form and two for the code.
     page.request.post("/sign-in", form={"card": VISITOR})
-    page.goto("/services/rent-allowance")
-    submit()
-    save("form")
     page.goto("/health-code")
-    submit()
-    save("code")
+    submit(page)
+    save(page, directory, "town-code")
     with page.expect_navigation():
         page.click("main a[href*='/entrance']")
-    save("entrance")
-    open_access_log(page, town, accesses=7)
-    save("my-data")
+    save(page, directory, "town-entrance")
     page.close()
+
+
+def capture_application(browser: "Browser", town: Town, directory: Path) -> None:
+    """Capture a filled-in form, its receipts on the ledger, and the applicant's access log."""
+    language = town.translator.tag
+    resident = browser.new_page(base_url=town.app, viewport=PHONE)
+    resident.request.post("/sign-in", form={"card": VISITOR})
+    resident.goto("/services/rent-allowance")
+    submit(resident)
+    save(resident, directory, "town-form", language)
+
+    city = RunningCity(town, browser, {})
+    ledger = PageState("town-ledger", "/console/ledger?kind=exchange.receipts")
+    official = city.person(ledger, viewport=PHONE)
+    city.open(official, ledger, language)
+    official.locator("h1").evaluate("heading => scrollTo(0, heading.offsetTop - 16)")
+    save(official, directory, ledger.name, language)
+
+    open_access_log(resident, town, accesses=5)  # two by the Housing Bureau, three for the form
+    save(resident, directory, "town-my-data", language)
 
 
 def open_access_log(page: "Page", town: Town, accesses: int) -> None:
@@ -143,7 +161,7 @@ def open_access_log(page: "Page", town: Town, accesses: int) -> None:
         page.wait_for_timeout(10_000)
         page.context.clear_cookies(name="concordat-my-data")  # stay signed in at the city's portal
         page.goto("/")
-        page.get_by_text("See who used my data").click()
+        page.get_by_text(town.translator("See who used my data")).click()
         page.locator("main a[href^='/my-data/sign-in']").click()
 
     while page.locator(".accesses a").count() < accesses:
@@ -173,20 +191,35 @@ def capture_town(directory: Path, minutes: float) -> None:
             capture_portal(browser, town, directory)
 
 
+def capture_readme(directory: Path) -> None:
+    """Capture one resident's application in a new city of each language."""
+    for language in LANGUAGES:
+        with TemporaryDirectory() as data:
+            Path(data).chmod(0o711)  # lets the PostgreSQL user in
+            town = Town(Path(data), 12, index_interval_ms=30_000, language=language)
+            with closing(town):
+                town.launch(generate_people(300, language), print)
+                stage_incident(town)
+                with chromium() as browser:
+                    capture_application(browser, town, directory)
+
+
 @click.command()
-@click.argument("parts", nargs=-1, type=click.Choice(["console", "town", "review"]))
+@click.argument("parts", nargs=-1, type=click.Choice(["console", "town", "readme", "review"]))
 @click.option("--minutes", default=12.0, help="Duration of the day. A chart has a point a minute.")
 @click.option("--output", type=click.Path(file_okay=False, path_type=Path), default=IMAGES_DIR)
 def main(parts: tuple[str, ...], minutes: float, output: Path) -> None:
-    """Take the screenshots of the console and of the town, or only those of PARTS."""
+    """Take all screenshots of the documentation, or only those of PARTS."""
     if "review" in parts and output == IMAGES_DIR:
         raise click.UsageError("A review has hundreds of images. Pass --output DIRECTORY.")
     # so that the nodes are stopped on SIGTERM
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     output.mkdir(parents=True, exist_ok=True)
-    for part in parts or ("console", "town"):
+    for part in parts or ("console", "town", "readme"):
         if part == "town":
             capture_town(output, minutes)
+        elif part == "readme":
+            capture_readme(output)
         else:
             capture_console(output, is_review=part == "review")
 
