@@ -37,7 +37,7 @@ from node.web.health import lateness
 DOCS = PROJECT / "docs"
 EXAMPLE = PROJECT / "docker" / "node.example.toml"
 
-HEALTH_SECTION = "Run the health checks"
+HEALTH_SECTION = "Health checks"
 
 PAGES = sorted([*PROJECT.glob("*.md"), *DOCS.rglob("*.md"), *(PROJECT / "docker").rglob("*.md")])
 
@@ -129,7 +129,7 @@ def test_documented_codes_match_raised_codes() -> None:
 def test_every_health_check_is_documented() -> None:
     table = re.findall(
         r"^\| `([a-z-]+)` \|.*\|.*\|$",
-        section(read("guides/monitoring.md"), HEALTH_SECTION),
+        section(read("reference/monitoring.md"), HEALTH_SECTION),
         re.M,
     )
     named = codes_in(

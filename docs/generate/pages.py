@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import click
+import mkdocs.config
 from concordat_client.errors import CODES as CLIENT_CODES
 from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute, iter_route_contexts
@@ -278,7 +279,25 @@ def decisions_table() -> str:
     return table(("Record", "Decision", "Status"), rows)
 
 
+def guides_by_role() -> str:
+    """Return a list of how-to guides for each role, as in the site's navigation."""
+    navigation = mkdocs.config.load_config(str(ROOT / "mkdocs.yml"))["nav"]
+    [entries] = [section["How-to guides"] for section in navigation if "How-to guides" in section]
+    lines = []
+    for entry in entries:
+        if isinstance(entry, str):
+            continue  # a page for all roles
+        [(role, names)] = entry.items()
+        lines.append(f"\n## {role}\n")
+        for name in names:
+            path = ROOT / "docs" / name
+            title = path.read_text(encoding="utf-8").splitlines()[0].removeprefix("# ")
+            lines.append(f"- [{title}]({path.name})")
+    return "\n".join(lines).strip()
+
+
 GENERATORS: dict[str, Callable[[], str]] = {
+    "guides": guides_by_role,
     "decisions": decisions_table,
     "attacks": attacks_table,
     "unseen attacks": partial(table, ("Attack", "Why it is not detected"), UNDETECTABLE),

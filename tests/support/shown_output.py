@@ -23,6 +23,12 @@ def assert_shows(excerpt: str, output: str) -> None:
     assert re.search(pattern, output), f"the page shows:\n{excerpt}\nthe output is:\n{output}"
 
 
+def assert_shows_all(shown: str, output: str) -> None:
+    """Assert that a page shows the whole output of `audit check`, apart from what varies."""
+    variable = "|".join((*_VARIABLE, r"height \d+", r"\d+ leaves", r"(?:\d{5} ){12}"))
+    assert re.sub(variable, "#", output) == re.sub(variable, "#", shown)
+
+
 def _build_pattern(token: str) -> str:
     if token == "…":
         return r"(?s:.*?)"

@@ -1,4 +1,4 @@
-"""Runs the demo as a new user would, and compares its output with the README."""
+"""Runs the demo as a new user would, and compares its output with the quick start."""
 
 import os
 import re
@@ -15,11 +15,11 @@ import pytest
 from demo import sources
 from support.canaries import find_canaries, iter_stored_data
 from support.paths import PROJECT
+from support.requirements import needs_tool
+from support.runbook_commands import code_blocks, page_section
 
 pytestmark = pytest.mark.slow
 
-README = PROJECT / "README.md"
-DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")
 
 FIGURES = re.compile(r"[0-9a-f]{16}…|[0-9]+\.ldb|[0-9]+\.log|[\d.,]+")
 NAMES = re.compile(r"(civil-affairs|health|housing|tourism|transport)(, (?=[a-z]))?")
@@ -29,12 +29,6 @@ def normalize(line: str) -> str:
     """Remove what varies between runs from a line: numbers and department names."""
     line = FIGURES.sub("#", NAMES.sub("", line))
     return " ".join(re.sub(r"(CURRENT|MANIFEST-#)", "#", line).split())
-
-
-def expected_lines() -> list[str]:
-    text = README.read_text(encoding="utf-8")
-    part = text.partition("<!-- demo output -->")[2].partition("<!-- end -->")[0]
-    return [line.strip() for line in part.strip().splitlines()]
 
 
 def processes_of(folder_prefix: str) -> list[str]:
@@ -58,11 +52,12 @@ def folder() -> Iterator[Path]:
     shutil.rmtree(directory)
 
 
-def assert_matches_readme(done: subprocess.CompletedProcess[str], folder: Path) -> None:
-    """Assert that the demo printed what the README shows and left no process running."""
+def assert_matches_quick_start(done: subprocess.CompletedProcess[str], folder: Path) -> None:
+    """Assert that the demo printed what the quick start shows and left no process running."""
     assert done.returncode == 0, done.stdout + done.stderr
     shown = {normalize(line) for line in done.stdout.splitlines()}
-    for line in expected_lines():
+    [summary] = code_blocks("1. Run the demo", "text", guide="quick-start.md")
+    for line in summary.splitlines():
         assert normalize(line) in shown, line
     deadline = time.monotonic() + 20
     while processes_of(str(folder)):
@@ -70,8 +65,11 @@ def assert_matches_readme(done: subprocess.CompletedProcess[str], folder: Path) 
 
 
 def run_demo(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    needs_tool("make")
+    [command] = page_section("1. Run the demo", guide="quick-start.md")
     return subprocess.run(
-        [*DEMO, *options],
+        [*command.split(), *options],
+        cwd=PROJECT,
         capture_output=True,
         text=True,
         env=os.environ | {"TMPDIR": str(folder), "COLUMNS": "200"},
@@ -82,18 +80,18 @@ def run_demo(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_demo_without_keep_removes_its_files(folder: Path) -> None:
-    assert_matches_readme(run_demo(folder), folder)
+    assert_matches_quick_start(run_demo(folder), folder)
     assert [path.name for path in folder.glob("concordat-*")] == []
 
 
 @pytest.mark.timeout(900)
-def test_demo_matches_readme_and_stores_no_personal_data(folder: Path) -> None:
-    done = run_demo(folder, "--keep")
+def test_demo_matches_quick_start_and_stores_no_personal_data(folder: Path) -> None:
+    done = run_demo(folder, "KEEP=1")
     kept = re.search(r"stop it with: kill ([\d ]+); sleep 5; rm -r (\S+)", done.stdout)
     assert kept is not None, done.stdout
     for pid in kept[1].split():
         os.kill(int(pid), signal.SIGTERM)
-    assert_matches_readme(done, folder)
+    assert_matches_quick_start(done, folder)
     assert_no_personal_data(Path(kept[2]))
     suggested = re.search(r"^  (\S+) dev /tmp/play$", done.stdout, re.MULTILINE)
     assert suggested is not None and Path(suggested[1]).is_file()
@@ -120,7 +118,7 @@ def assert_no_personal_data(folder: Path) -> None:
 @pytest.mark.timeout(600)
 def test_interrupted_demo_cleans_up(folder: Path) -> None:
     demo = subprocess.Popen(
-        DEMO,
+        ["env", f"PYTHONPATH={PROJECT / 'examples'}", sys.executable, "-m", "demo"],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
