@@ -12,6 +12,8 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
 
+extra_css: [site.css]
+
 hooks: [docs/generate/mkdocs_hooks.py]
 exclude_docs: /generate/
 # Other pages link to these, but neither the navigation nor the search lists them.
@@ -42,7 +44,7 @@ nav:
       - get-started/run-a-pilot.md
       - get-started/build-an-application.md
   - How-to guides:
-      - guides/index.md
+      - All guides: guides/index.md
       - guides/troubleshooting.md
       - Data stewards:
           - guides/publishing-a-table.md

@@ -1,4 +1,5 @@
-# A trial consortium: three departments with sample data behind nginx. See README.md.
+# A trial consortium: three departments with sample data behind nginx.
+# See docs/guides/containers.md.
 # Not for real data: one process creates all keys, and the tokens are public.
 #
 # The containers may start in any order. There is no depends_on, because podman-compose does not

@@ -242,6 +242,13 @@ def test_links_resolve() -> None:
     assert broken == []
 
 
+def test_every_table_has_a_header() -> None:
+    """Without the line below the header, Markdown shows a table as a paragraph."""
+    for page in PAGES:
+        text = page.read_text(encoding="utf-8")
+        assert re.findall(r"\n\n(\|.*)\n(?!\|-)", text) == [], page
+
+
 def outline(page: Path) -> dict[str, list[str]]:
     """Return the parts of a page that a translation keeps."""
     text = page.read_text(encoding="utf-8")

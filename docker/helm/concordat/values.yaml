@@ -64,7 +64,7 @@ ingress:
   host: ""
   path: / # or a sub-path, such as /housing
   tlsSecret: "" # empty: the controller's default certificate
-  # These are for Traefik. The guide lists what every controller has to do.
+  # These are for Traefik. docs/reference/deployment.md lists what every controller has to do.
   annotations:
     traefik.ingress.kubernetes.io/router.tls: "true" # never serve plain HTTP
     # URLs can contain personal identifiers.

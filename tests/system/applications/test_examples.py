@@ -57,7 +57,7 @@ def test_guide_snippets_save_bundle_and_check_proof(
         result = client.exchange("registry/residents", case="A-17", query=ADA)
         for heading in ("Save an evidence bundle", "Save and check proofs"):
             [code] = code_blocks(heading, "python", guide="deploying-an-application.md")
-            exec(code, {"os": os, "client": client, "result": result})
+            exec(code, {"client": client, "result": result})
     assert (tmp_path / "A-17.bundle.json").exists()
 
 

@@ -61,6 +61,7 @@ def test_search_omits_only_decision_records_and_format_fields(site: Path) -> Non
         ("TLS certificate", "Set up and renew a TLS certificate"),
         ("restore", "Restore a node"),
         ("complaint", "Investigate a complaint"),
+        ("troubleshooting", "Troubleshooting"),
         ("docker", "Run Concordat with Docker"),
     ],
 )
