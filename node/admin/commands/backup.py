@@ -53,6 +53,8 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
     report(f"vault:       {contents.vault_bytes} bytes", vault_bytes=contents.vault_bytes)
     if contents.token is not None:
         click.echo(f"not in it:   the PIN and the keys of the token {contents.token.token}")
+    if verify:
+        click.echo("verified:    the backup is authentic and readable")
 
 
 @click.command("backup-key")

@@ -110,6 +110,7 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     assert file.stat().st_mode & 0o777 == 0o600
     assert b"a password" not in file.read_bytes()
     shown = run_ok("backup", "--verify", file)
+    assert "the backup is authentic and readable" in shown
     assert "housing's node" in shown and "residents.password" in shown
     with file.open("rb") as opened:
         contents = backup.read_backup(opened, get_recovery_key("housing"))
