@@ -5,7 +5,7 @@ use_directory_urls: false # the site also works when opened from disk
 theme:
   name: material
   font: false # load nothing from third parties
-  features: [content.code.copy, navigation.footer, navigation.tabs]
+  features: [content.code.copy, navigation.footer, navigation.indexes, navigation.tabs]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
@@ -38,13 +38,13 @@ markdown_extensions:
 
 nav:
   - Get started:
-      - Welcome: index.md
+      - index.md
       - get-started/quick-start.md
       - get-started/example-city.md
       - get-started/run-a-pilot.md
       - get-started/build-an-application.md
   - How-to guides:
-      - All guides: guides/index.md
+      - guides/index.md
       - guides/troubleshooting.md
       - Data stewards:
           - guides/publishing-a-table.md
