@@ -88,6 +88,8 @@ TEXTS += [
     "kkkkkkkkK",
 ]
 INTEGERS = ["0", "1", "-1", "37", "2147483647", "-32768"]
+LARGE_INTEGERS = ["16777217", "2147483648", "-2147483649", "4294967296", "99999999999999"]
+"""Integers that a 32-bit float or integer cannot represent."""
 DECIMALS = ["0", "0.1", "1.50", "-2.5", "12345678.91", "0.01", "100"]
 FLOATS = ["0", "0.1", "2.5", "-1e-7", "16777216", "3.3333333", "1e20", "1234567.9"]
 MAX_TIMESTAMP = "9999-12-31 23:59:59"
@@ -348,7 +350,7 @@ LOCAL_CSV = {
 
 CSV = {
     "text": TEXTS,
-    "integer": [*INTEGERS, " ", "+5", "5.0"],
+    "integer": [*INTEGERS, *LARGE_INTEGERS, " ", "+5", "5.0"],
     "decimal": [*DECIMALS, "1e3"],
     "iso": [*DAYS, "2024-01-31 00:00:00"],
     "moments": TIMES,
@@ -574,7 +576,7 @@ def test_spreadsheet(tmp_path: Path, in_depth: bool) -> None:
     """XLS and ODS files differ only in how they are parsed."""
     table: dict[str, list[Any]] = {
         "text": TEXTS[2:],
-        "integer": [38001010001, "5", *map(int, INTEGERS)],
+        "integer": [38001010001, "5", *map(int, INTEGERS + LARGE_INTEGERS)],
         "decimal": [1.234, "0.5", *map(float, DECIMALS)],
         "boolean": [True, False],
         "date": [date(2024, 1, 31), *DAYS[1:]],
