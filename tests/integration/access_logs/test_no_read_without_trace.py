@@ -44,6 +44,9 @@ ROW_FILTERS = [[], [{"field": "district", "operator": "in", "values": ["hill", "
 DEADLINE_MIN_MS = 100
 TIMING_ERRORS = ("deadline-exceeded", "source-overloaded")
 
+TIMEOUT_S = 900
+"""In `make test-all`, each kind of source gets over 2,000 requests, which takes minutes."""
+
 Rows = list[dict[str, Any]]
 Settings = dict[str, Any]
 
@@ -182,6 +185,7 @@ async def find_differences(city: Departments, grants: list[str], rng: Random) ->
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(TIMEOUT_S + 60)
 @pytest.mark.parametrize("kind", SOURCES)
 def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
     kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -217,4 +221,4 @@ def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
         for name, rows in create_registers(rng).items():
             (tmp_path / name).mkdir()
             tables[name] = SOURCES[kind](rows, tmp_path / name, stack) | {"dataset": name}
-        run(tmp_path / "nodes", scenario, timeout_s=600)
+        run(tmp_path / "nodes", scenario, timeout_s=TIMEOUT_S)

@@ -167,9 +167,9 @@ def succeed(node: Department, path: str, body: Any) -> Any:
     return responses[-1].json()
 
 
-def assert_refused(response: httpx2.Response) -> None:
+def assert_refused(response: httpx2.Response, code: str = "signing-unavailable") -> None:
     assert response.status_code == 503 and "Retry-After" in response.headers, response.text
-    assert response.json()["type"].endswith("signing-unavailable")
+    assert response.json()["type"].endswith(code)
     assert "SYN-0001" not in response.text
 
 
@@ -207,9 +207,12 @@ def test_node_survives_the_removal_of_its_token(
     health, housing, tourism = cluster.departments.values()
     assert len(succeed(housing, "/v1/exchanges", exchange)["rows"]) == 1
     with tokens["health"].removed():
-        assert_refused(post(housing, "/v1/exchanges", exchange))
         assert_refused(post(health, "/v1/datasets", offer("refused")))
         wait_for_check(health, "failed", "was not found")
+        # A provider that knows of the failure leaves the request to its other nodes.
+        response = post(housing, "/v1/exchanges", exchange)
+        assert_refused(response, "not-ready")
+        assert "cannot use its signing key" in response.json()["detail"]
         assert "was not found" in run(
             health.folder, "concordat-node doctor", tokens["health"], status=1
         )
