@@ -78,10 +78,11 @@ NO_SKIPS = $(shell [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && echo 
 test-interop: interop-tools ## Install Keycloak, Chromium, Docker, Kubernetes, databases and other third-party tools, and test against them
 	$(NO_SKIPS) $(PYTEST) -m interop
 
+# Property tests try 250 examples instead of 15, so they need a longer timeout.
 test-all: interop-tools ## Run every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \
-	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --hypothesis-profile=thorough --hypothesis-seed=$$seed; \
+	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --timeout=1800 --hypothesis-profile=thorough --hypothesis-seed=$$seed; \
 	PYTHONPATH=tests $(BIN)/python -m simulation.replicas $$seed $(or $(RUNS),500); \
 	$(PYTEST) -m faults tests/system/faults
 
