@@ -189,6 +189,7 @@ def _share(
         "title": dataset,
         "fields": [{"name": name, "type": kind, "meaning": name} for name, kind in fields.items()],
         "subject_field": "id" if is_personal else None,
+        "subject_kinds": {"id": "local"} if is_personal else {},
         "classification": "personal" if is_personal else "internal",
         "sharing": "conditional",
     }

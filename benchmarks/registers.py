@@ -26,7 +26,7 @@ DATASET = {
     "title": "Residents",
     "fields": [{"name": name, "type": "text", "meaning": name} for name in FIELDS],
     "subject_field": "id_number",
-    "normalization": ["trim", "uppercase"],
+    "subject_kinds": {"id_number": "resident"},
     "classification": "personal",
     "sharing": "conditional",
 }

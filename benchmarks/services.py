@@ -126,6 +126,7 @@ def _share_service(
         "fields": to_jsonable(describe_service(service).fields),
         "service": to_jsonable(service),
         "subject_field": "id" if is_personal else None,
+        "subject_kinds": {"id": "local"} if is_personal else {},
         "classification": "personal" if is_personal else "internal",
         "sharing": "conditional",
     }

@@ -23,7 +23,6 @@ from contracts.catalogue import (
     PERSONAL_CLASSIFICATIONS,
     RETENTION_DEFAULT_MS,
     RETENTION_MAX_MS,
-    SUBJECT_TYPES,
     FieldType,
     SourceField,
 )
@@ -238,7 +237,9 @@ def _complete_offer(
         subject = prompter.ask(
             "Field that identifies the person",
             "--subject-field",
-            choices=[name for name, field in fields.items() if field["type"] in SUBJECT_TYPES],
+            choices=[
+                name for name, field in fields.items() if field["type"] in ("text", "integer")
+            ],
         )
     if subject:
         subject = plan.resolve_field_name(subject)

@@ -10,7 +10,14 @@ from contracts.consortium import SETTINGS, check_genesis
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import LedgerError
-from ledger.genesis import EnrolledDepartment, Genesis, GenesisFile, Setting, parse_genesis
+from ledger.genesis import (
+    EnrolledDepartment,
+    Genesis,
+    GenesisFile,
+    ResidentNumber,
+    Setting,
+    parse_genesis,
+)
 from ledger.timestamps import format_time
 from ledger.translations import Translations
 
@@ -74,6 +81,7 @@ def assemble_genesis(
     translations: Translations = (),
     voters: Sequence[str] = (),
     settings: Sequence[Setting] = (),
+    resident_number: ResidentNumber | None = None,
 ) -> GenesisFile:
     """Return an unsigned genesis. Raises `LedgerError` if no node would accept it.
 
@@ -89,6 +97,7 @@ def assemble_genesis(
         departments=tuple(sorted(departments, key=lambda entry: entry.department)),
         voters=tuple(sorted(node.node_id for entry in voting for node in entry.nodes)),
         settings=tuple(sorted(settings, key=lambda entry: entry.name)),
+        resident_number=resident_number,
     )
     data = encode(genesis)
     check_genesis(parse_genesis(data))

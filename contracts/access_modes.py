@@ -22,7 +22,16 @@ so contracts enforce the grant's modes and count searches and exports.
 
 from collections.abc import Iterable, Mapping
 
-from contracts.catalogue import AccessMode, Condition, Dataset, Description, Query, ReceiptMode
+from contracts.catalogue import (
+    AccessMode,
+    Condition,
+    Dataset,
+    Description,
+    Query,
+    ReceiptMode,
+    has_resident_subject,
+    to_identifier,
+)
 from contracts.grants import GrantRequest
 from contracts.refusals import Refusal
 
@@ -48,12 +57,12 @@ def naming_conditions(query: Query) -> list[Condition]:
 
 
 def named_identifiers(condition: Condition) -> list[str]:
-    """Return the normalized identifiers in one of the `naming_conditions`."""
-    return [condition.field.to_identifier(value) for value in condition.operands]
+    """Return the identifiers in one of the `naming_conditions`."""
+    return [to_identifier(condition.field, value) for value in condition.operands]
 
 
 def named_subjects(query: Query) -> frozenset[str]:
-    """Return the normalized identifiers of all persons whom a query names."""
+    """Return the identifiers of all persons whom a query names."""
     return frozenset(name for each in naming_conditions(query) for name in named_identifiers(each))
 
 
@@ -63,6 +72,8 @@ def accessed_fields(
     """Group the fields that a request returns or filters on by the person whom they are about.
 
     The fields of the grant's row filter count too: a row's absence reveals something about them.
+    If the rows are about residents, a lookup by a local number is also about the row's resident:
+    the owner of a vehicle sees who looked up its plate, whichever fields were returned.
 
     Returns:
         The field names by subject field. Empty if the dataset has no subject field.
@@ -78,6 +89,9 @@ def accessed_fields(
     grouped: dict[str, set[str]] = {}
     for name in sorted(names):
         grouped.setdefault(about.get(name, dataset.subject_field), set()).add(name)
+    for condition in naming_conditions(query):
+        if condition.field.subject_kind == "local" and has_resident_subject(dataset):
+            grouped.setdefault(dataset.subject_field, set()).add(condition.field.name)
     return {subject_field: frozenset(group) for subject_field, group in grouped.items()}
 
 
@@ -103,22 +117,8 @@ def find_mode_refusal(terms: GrantRequest, mode: ReceiptMode) -> Refusal | None:
 
 
 def find_query_refusal(terms: GrantRequest, query: Query) -> Refusal | None:
-    """Return a refusal unless a grant version allows a query's mode and its use of identifiers.
-
-    A range of identifiers can pin one person without naming her. It therefore needs both `lookup`
-    and `search`, and a grant that does not limit the number of persons.
-    """
-    refusal = find_mode_refusal(terms, classify_query(query))
-    if refusal is not None:
-        return refusal
-    for field, operator, _ in query.conditions:
-        if not field.is_subject:
-            continue
-        if "lookup" not in terms.modes:
-            return Refusal("mode-not-granted", f"a condition on {field.name} needs the mode lookup")
-        if operator not in _EQUALITY and ("search" not in terms.modes or terms.limits.subjects_max):
-            return Refusal("mode-not-granted", f"the grant allows only = and in on {field.name}")
-    return None
+    """Return a refusal unless a grant version allows a query's mode."""
+    return find_mode_refusal(terms, classify_query(query))
 
 
 def check_requested_modes(terms: GrantRequest, dataset: Dataset) -> Refusal | None:

@@ -7,7 +7,6 @@ create and change datasets.
 import difflib
 import json
 import re
-import string
 import unicodedata
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -55,13 +54,6 @@ Nodes read no source for it. They release only the log of a person who has signe
 PERSONAL_CLASSIFICATIONS = ("personal", "sensitive")
 """Classifications of personal data. Such a dataset must declare a subject field."""
 
-SUBJECT_TYPES = ("text", "integer")
-"""Allowed types of a subject field.
-
-Values of these types have a single representation, so each data subject has exactly one identifier
-and one tag (`contracts.subjects`).
-"""
-
 CHANGE_TYPES = ("date", "timestamp", "integer")
 """Allowed types of a change column."""
 
@@ -80,19 +72,11 @@ AccessMode = Literal["lookup", "search", "export", "call"]
 ReceiptMode = Literal["lookup", "search", "export", "read", "write"]
 """What an exchange was: a query of a table in one of its modes, or a call that reads or writes."""
 
-NormalizationStep = Literal["lowercase", "trim", "unpad", "uppercase"]
-Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=3)]
-"""How identifiers are normalized (`normalize_identifier`).
+SubjectKind = Literal["resident", "local"]
+"""What a subject field holds: the consortium's resident number (`contracts.resident_number`), or
+another number, such as that of a patient, a vehicle or a company."""
 
-`unpad` affects only subject tags. It is implied for integer subject fields, and stays when they
-are corrected to text, so that each person keeps her tags. A service can have it from the start.
-"""
-
-TRIMMED_CHARACTERS = " \t\n\r\u00a0\u3000"
-"""What `trim` removes: space, tab, line breaks, no-break space and ideographic space."""
-
-_TO_UPPERCASE = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
-_TO_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+SubjectKinds = Annotated[tuple[tuple[FieldName, SubjectKind], ...], Meta(max_length=FIELDS_MAX)]
 
 
 def normalize_text(text: str, form: Literal["NFC", "NFD", "NFKD"] = "NFC") -> str:
@@ -101,25 +85,6 @@ def normalize_text(text: str, form: Literal["NFC", "NFD", "NFKD"] = "NFC") -> st
     Text with a long run of combining marks stays as it is, because sorting them takes O(n²) time.
     """
     return text if has_long_marks(text) else unicodedata.normalize(form, text)
-
-
-def normalize_identifier(identifier: str, normalization: Normalization) -> str:
-    """Return the spelling of an identifier that is compared and tagged.
-
-    Applies to source rows, queries and sign-in tokens alike. The identifier is first put in NFC.
-    Only the letters A to Z change case, so the result does not depend on a locale. `unpad` removes
-    the leading zeros of an identifier that consists of the digits 0 to 9.
-    """
-    identifier = normalize_text(identifier)
-    if "trim" in normalization:
-        identifier = identifier.strip(TRIMMED_CHARACTERS)
-    if "unpad" in normalization and re.fullmatch("[0-9]+", identifier):
-        return identifier.lstrip("0") or "0"
-    if "uppercase" in normalization:
-        identifier = identifier.translate(_TO_UPPERCASE)
-    elif "lowercase" in normalization:
-        identifier = identifier.translate(_TO_LOWERCASE)
-    return normalize_text(identifier)  # A letter can combine with a mark in only one of its cases.
 
 
 class Field(Format, frozen=True):
@@ -157,15 +122,14 @@ class Description(Format, frozen=True):
     """A dataset's description, attached to its record as the document.
 
     Attributes:
-        subject_field: The text or integer field that identifies the person or entity that a row is
-            about (the primary subject), or None. Required for personal data.
-        normalization: Applies to the values of all subject fields. Sorted and unique. Immutable,
-            except that `unpad` is added when the subject fields are corrected to text.
+        subject_field: The text field that identifies the person or entity that a row is about
+            (the primary subject), or None. Required for personal data.
+        subject_kinds: Each subject field with its kind, sorted by name. A kind never changes.
         change_field: The change column: a date, timestamp or integer field that increases whenever
             a row is inserted or updated, or None. It enables incremental exports (`since`). It can
             be declared in a later version, and is immutable from then on.
         service: The interface of a service (`contracts.services`), or None for a table. A service's
-            `subject_field` only names the kind of identifier, and is not among its fields.
+            `subject_field` only names its identifiers, and is not among its fields.
         translations: Of the title.
     """
 
@@ -173,7 +137,7 @@ class Description(Format, frozen=True):
     description: FreeText
     fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]
     subject_field: FieldName | None
-    normalization: Normalization = ()
+    subject_kinds: SubjectKinds = ()
     change_field: FieldName | None = None
     service: Service | None = None
     translations: Translations = ()
@@ -249,7 +213,7 @@ class Dataset(Format, frozen=True):
         version: Starts at 1 and increases with each change.
         derivations: 0 for original data, otherwise one more than the highest among its origins.
         about: Each field that is not about the primary subject, with its subject field.
-        normalization: Copied from the description.
+        subject_kinds: Copied from the description.
         change_field: Copied from the description.
         pinned: Each field whose definition a requested, approved or suspended grant relies on, with
             the number of such grants, sorted. These are the fields in row filters, and operations.
@@ -270,7 +234,7 @@ class Dataset(Format, frozen=True):
     changed_height: Natural
     derivations: Natural
     about: tuple[tuple[FieldName, FieldName], ...] = ()
-    normalization: Normalization = ()
+    subject_kinds: SubjectKinds = ()
     change_field: FieldName | None = None
     pinned: tuple[tuple[FieldName, Natural], ...] = ()
     service: Service | None = None
@@ -291,14 +255,6 @@ class Dataset(Format, frozen=True):
     def subject_fields(self) -> tuple[str, ...]:
         """All fields that identify a data subject, the primary one first."""
         return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))
-
-    @property
-    def tag_normalization(self) -> Normalization:
-        """The steps that convert the identifier in a sign-in token to the one that is tagged."""
-        is_integer = (self.subject_field, "integer") in self.fields
-        if is_integer and "unpad" not in self.normalization:
-            return (*self.normalization, "unpad")
-        return self.normalization
 
     @property
     def needs_tags(self) -> bool:
@@ -396,39 +352,63 @@ class SourceField(NamedTuple):
     """A dataset field as used in queries. Decimals, dates and timestamps are strings.
 
     Attributes:
-        is_subject: Whether the field's values identify data subjects.
-        normalization: Applied by `canonicalize`. Empty unless this is a subject field of type text.
+        subject_kind: None unless the field's values identify data subjects.
+        patterns: Those of the resident number, if the field holds it.
         is_change_field: Whether the field is the dataset's change column.
-        is_unpadded: Whether subject tags ignore the leading zeros that the values keep.
     """
 
     name: str
     type: str
-    is_subject: bool = False
-    normalization: Normalization = ()
+    subject_kind: SubjectKind | None = None
+    patterns: tuple[str, ...] = ()
     is_change_field: bool = False
-    is_unpadded: bool = False
 
-    def to_identifier(self, value: Value) -> str:
-        """Return the identifier that is tagged for a canonical value of this subject field."""
-        return normalize_identifier(str(value), ("unpad",) if self.is_unpadded else ())
+    @property
+    def is_subject(self) -> bool:
+        """Whether the field's values identify data subjects."""
+        return self.subject_kind is not None
 
 
-def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
-    """Return all fields of a dataset for use in queries, in order."""
-    subjects = {dataset.subject_field, *dict(dataset.about).values()}
+def to_identifier(field: SourceField, number: str) -> str:
+    """Return what tags and consents use for a number in its official spelling.
+
+    A local number gets its field's name as a prefix, so that patient 1001 is not resident 1001.
+    """
+    return number if field.subject_kind == "resident" else f"{field.name}:{number}"
+
+
+def get_subject_fields(
+    dataset: Dataset | Description, patterns: tuple[str, ...] = ()
+) -> dict[str, SourceField]:
+    """Return the subject fields of a table or service by name. See `source_fields`."""
+    return {
+        name: SourceField(name, "text", kind, patterns if kind == "resident" else ())
+        for name, kind in dataset.subject_kinds
+    }
+
+
+def source_fields(
+    dataset: Dataset | Description, patterns: tuple[str, ...] = ()
+) -> tuple[SourceField, ...]:
+    """Return all fields of a dataset for use in queries, in order.
+
+    Args:
+        patterns: Those of the resident number. Reading a source needs them, parsing a query not.
+    """
+    subjects = get_subject_fields(dataset, patterns)
     if isinstance(dataset, Description):
         types = {field.name: field.type for field in dataset.fields}
     else:
         types = dict(dataset.fields)
-    steps = tuple(step for step in dataset.normalization if step != "unpad")
-    is_unpadded = "unpad" in dataset.normalization
     return tuple(
-        SourceField(name, kind, True, steps if kind == "text" else (), is_unpadded=is_unpadded)
-        if name in subjects
-        else SourceField(name, kind, is_change_field=name == dataset.change_field)
+        subjects.get(name) or SourceField(name, kind, is_change_field=name == dataset.change_field)
         for name, kind in types.items()
     )
+
+
+def has_resident_subject(dataset: Dataset | Description) -> bool:
+    """Return True if the dataset's primary subject field holds the resident number."""
+    return (dataset.subject_field, "resident") in dataset.subject_kinds
 
 
 class Condition(NamedTuple):
@@ -636,6 +616,8 @@ def _parse_value(field: SourceField, value: object) -> Value:
 
 def _type_hint(field: SourceField, value: object) -> str:
     """Suggest how to write a value that has the wrong JSON type."""
+    if field.is_subject:
+        return ": write the identifier as a string, with any leading zeros"
     if field.type in ("text", "decimal") and type(value) in (int, float):
         return f': write "{value}"'
     if field.type == "integer" and isinstance(value, str) and INTEGER.fullmatch(value):
@@ -646,7 +628,7 @@ def _type_hint(field: SourceField, value: object) -> str:
 def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:
     """Return the canonical form of a field value.
 
-    - text: unchanged, unless it is an identifier with a declared normalization.
+    - text: unchanged.
     - integer: signed, 64 bits.
     - decimal: as given but without an exponent, with at most DECIMAL_DIGITS_MAX digits on either
       side of the point.
@@ -665,7 +647,7 @@ def canonicalize(field: SourceField, value: str | int | bool) -> str | int | boo
     if re.search("[\ud800-\udfff]", value):
         raise ValueError("the text contains a lone surrogate")
     if field.type == "text":
-        return normalize_identifier(value, field.normalization) if field.normalization else value
+        return value
     if "\0" in value:  # Python's parser of timestamps would ignore it
         raise ValueError(f"a {field.type} cannot contain NUL")
     try:

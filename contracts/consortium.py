@@ -22,11 +22,13 @@ from msgspec import Meta
 
 from contracts.calendars import DAY_MS
 from contracts.refusals import Refusal
+from contracts.resident_number import ResidentNumberState, find_pattern_error
 from contracts.state import (
     ACTIVE_DEPARTMENTS,
     DEPARTING_NODES,
     NEXT_RULES,
     NODES,
+    RESIDENT_NUMBER,
     TARGET_VOTERS,
     Context,
     View,
@@ -302,13 +304,13 @@ _NODE_IDS: Decoder[tuple[NodeId, ...]] = Decoder(
 
 
 def check_genesis(genesis: Genesis) -> None:
-    """Validate the public keys, the settings and the number of nodes in a genesis.
+    """Validate the public keys, settings, resident number and number of nodes in a genesis.
 
     The founders' signatures are verified separately, by `GenesisFile.check`.
 
     Raises:
         BadKey: A public key is invalid.
-        Malformed: A setting is unknown or out of bounds, or there are too many nodes.
+        Malformed: A setting or the resident number is invalid, or there are too many nodes.
     """
     for department in genesis.departments:
         for key in department.keys():
@@ -323,6 +325,11 @@ def check_genesis(genesis: Genesis) -> None:
     if values["rules"] > RULES_SUPPORTED:
         raise NewerFormatVersion("genesis", "rules", values["rules"])
     is_successor = genesis.continues is not None  # inherits the rules version with the state
+    if genesis.resident_number is not None:
+        if is_successor:
+            raise Malformed("genesis", "a successor ledger inherits its resident number")
+        if (problem := find_pattern_error(genesis.resident_number)) is not None:
+            raise Malformed("genesis", problem)
     settings = settings_for_rules(RULES_SUPPORTED if is_successor else max(1, values["rules"]))
     for setting in genesis.settings:
         rule = settings.get(setting.name)
@@ -375,6 +382,10 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
     state[NODES] = encode(tuple(sorted(node_ids)))
     state[DEPARTING_NODES] = encode(())
     state[TARGET_VOTERS] = encode(genesis.voters)
+    if genesis.resident_number is not None:
+        state[RESIDENT_NUMBER] = encode(
+            ResidentNumberState(genesis.resident_number, is_in_use=False)
+        )
     return state
 
 

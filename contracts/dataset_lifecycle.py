@@ -25,7 +25,6 @@ from contracts.catalogue import (
     DERIVATIONS_MAX,
     FIELDS_MAX,
     PERSONAL_CLASSIFICATIONS,
-    SUBJECT_TYPES,
     Dataset,
     DatasetOffer,
     DatasetVersion,
@@ -37,6 +36,7 @@ from contracts.catalogue import (
 from contracts.consortium import check_department_active, is_retired
 from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
+from contracts.resident_number import get_resident_number, mark_in_use
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
 from contracts.state import Context, dataset_key, dataset_versions_list
@@ -56,10 +56,6 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     description = _validate_description(context, body)
     if isinstance(description, Refusal):
         return description
-    if "unpad" in description.normalization and description.service is None:
-        return Refusal(
-            "invalid-dataset", "in a table, unpad is only for identifiers that were integers before"
-        )
     refusal = _check_co_approvers(context, body)
     if refusal is not None:
         return refusal
@@ -90,7 +86,7 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         return Refusal("incompatible-change", "whom an existing field is about")
     problem = (
         find_incompatible_service(current, description.service)
-        or _find_changed_tags(current, description)
+        or _find_changed_kind(current, description)
         or _find_changed_filter(current, types)
     )
     if problem is not None:
@@ -150,27 +146,14 @@ def remove_co_approver(
     return None
 
 
-def _find_changed_tags(current: Dataset, description: Description) -> str | None:
+def _find_changed_kind(current: Dataset, description: Description) -> str | None:
     """Describe why people would get other tags, which would hide accesses, or return None."""
-    steps, was_unpadded = set(description.normalization), "unpad" in current.tag_normalization
-    is_integer = any(
-        (field.name, field.type) == (description.subject_field, "integer")
-        for field in description.fields
-    )
-    if description.service is not None:
-        return None if steps == set(current.normalization) else "the normalization of identifiers"
-    if is_integer and not was_unpadded:
-        return (
-            f"{current.subject_field} identifies people and must remain text: as an integer it "
-            "would lose its leading zeros, and access logs would miss accesses"
-        )
-    if was_unpadded and not is_integer and "unpad" not in steps:
-        return (
-            f"{current.subject_field} was an integer, so the normalization must include unpad, "
-            "or access logs would miss accesses"
-        )
-    if steps | ({"unpad"} if is_integer else set()) != set(current.tag_normalization):
-        return "the normalization of identifiers"
+    for name, kind in current.subject_kinds:
+        if (name, kind) not in description.subject_kinds:
+            return (
+                f"{name} is declared as a {kind} number; to correct that, withdraw the dataset "
+                "and publish it under another name"
+            )
     return None
 
 
@@ -227,6 +210,8 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
             f"{body.classification} data is about people: subject_field must specify the field "
             "that identifies them",
         )
+    if _has_resident_field(description) and get_resident_number(context.state) is None:
+        return Refusal("no-resident-number", f"{body.name} has a resident subject field")
     if body.retention_ms < (minimum_ms := retention_min_ms(context.state)):
         return Refusal(
             "invalid-dataset",
@@ -234,6 +219,10 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
             "that every access appears in a recounted usage index",
         )
     return description
+
+
+def _has_resident_field(description: Description) -> bool:
+    return any(kind == "resident" for _, kind in description.subject_kinds)
 
 
 def _is_built_in_access_log(offer: DatasetOffer, description: Description) -> bool:
@@ -244,31 +233,33 @@ def _is_built_in_access_log(offer: DatasetOffer, description: Description) -> bo
         and description.subject_field == "person"
         and description.service is None
         and not description.about
-        and not description.normalization
+        and description.subject_kinds == (("person", "resident"),)
         and offer.delivery == "nodes"
         and not offer.derived_from
     )
 
 
 def _find_invalid_subjects(description: Description) -> str | None:
-    """Describe an error in the subject fields or their normalization, or return None."""
-    steps, about = description.normalization, dict(description.about)
+    """Describe an error in the subject fields or their kinds, or return None."""
+    about = dict(description.about)
+    declared = [name for name, _ in description.subject_kinds]
     if description.subject_field is None:
-        return "about and normalization need a subject_field" if about or steps else None
-    if list(steps) != sorted(set(steps)) or {"lowercase", "uppercase"} <= set(steps):
-        return "normalization must be sorted and unique, with either lowercase or uppercase"
-    if description.service is not None:
-        return None
-    types = {field.name: field.type for field in description.fields}
-    for name in (description.subject_field, *about.values()):
-        if name not in types:
-            return f"the subject field {name} is not among the fields"
-        if types[name] not in SUBJECT_TYPES:
-            return f"{name} is a subject field, so its type must be {' or '.join(SUBJECT_TYPES)}"
-        if types[name] != types[description.subject_field]:
-            return f"{name} is a subject field, so it needs the type of {description.subject_field}"
-        if about.get(name, description.subject_field) != name:
-            return f'{name} identifies a person, so it must have "about": "{name}"'
+        return "about and subject_kinds need a subject_field" if about or declared else None
+    subject_fields = sorted({description.subject_field, *about.values()})
+    if description.service is None:
+        types = {field.name: field.type for field in description.fields}
+        for name in subject_fields:
+            if name not in types:
+                return f"the subject field {name} is not among the fields"
+            if types[name] != "text":
+                return f"{name} is a subject field, so its type must be text, even for numbers"
+            if about.get(name, description.subject_field) != name:
+                return f'{name} identifies a person, so it must have "about": "{name}"'
+    if declared != subject_fields:
+        return (
+            f"subject_kinds must list exactly the subject fields ({', '.join(subject_fields)}), "
+            "each as resident (the number with which people sign in) or local (any other number)"
+        )
     return None
 
 
@@ -353,12 +344,15 @@ def _put_dataset(
         changed_height=context.height,
         derivations=derivations,
         about=description.about,
-        normalization=description.normalization,
+        subject_kinds=description.subject_kinds,
         change_field=description.change_field,
         pinned=pinned,
         service=description.service,
         earlier_retentions=earlier_retentions,
     )
+    # Nodes publish the access log by themselves, which must not prevent a correction.
+    if _has_resident_field(description) and not value.is_access_log:
+        mark_in_use(context)
     _put_version(context, value)
 
 

@@ -12,16 +12,19 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import FIELDS_MAX, Dataset, Description, ReceiptMode, normalize_identifier
+from contracts.catalogue import FIELDS_MAX, Dataset, Description, ReceiptMode
 from ledger.errors import Malformed
 from ledger.types import Identifier
 
 EXTERNAL_ID_SUFFIX = b"reported"
 """The last bytes of an external exchange's id. Providers refuse requests with such an id."""
 
+TEXT_LENGTH_MAX = 200
+"""Maximum length of a case, an official's pseudonym or an identifier in a report."""
+
 HexDigest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 MessageId = Annotated[str, Meta(min_length=1, max_length=500)]
-_Text = Annotated[str, Meta(max_length=200)]
+_Text = Annotated[str, Meta(max_length=TEXT_LENGTH_MAX)]
 _Amount = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
@@ -33,7 +36,8 @@ class Report(
     Attributes:
         id: The gateway's message id, unique under the grant. It makes reporting idempotent.
         subjects: The identifiers of the data subjects. If a table has several subject fields, they
-            can be listed by subject field.
+            can be listed by subject field. The node converts them to the identifiers that it tags
+            before it commits to the report.
         fields: The fields or operations that were accessed. By default, all granted ones.
         mode: By default, see `classify_external_exchange`.
         official: The pseudonym of the consumer's official.
@@ -77,17 +81,13 @@ def external_exchange_id(grant_id: bytes, message_id: str) -> bytes:
 
 
 def list_subjects(dataset: Dataset | Description, exchange: Report) -> list[tuple[str | None, str]]:
-    """Return the subject field and the normalized identifier of each person in an exchange."""
+    """Return the subject field and the identifier of each person in an exchange."""
     by_field = (
         exchange.subjects.items()
         if isinstance(exchange.subjects, dict)
         else [(dataset.subject_field, exchange.subjects)]
     )
-    return [
-        (field, normalize_identifier(identifier, dataset.normalization))
-        for field, identifiers in by_field
-        for identifier in identifiers
-    ]
+    return [(field, identifier) for field, identifiers in by_field for identifier in identifiers]
 
 
 def classify_external_exchange(

@@ -12,7 +12,7 @@ import msgspec
 
 from contracts.access_modes import check_requested_modes
 from contracts.application_grants import index_grant
-from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset, has_resident_subject
 from contracts.consortium import check_department_active, have_common_signer, is_retired
 from contracts.grants import (
     DISCLOSURE_FIELDS,
@@ -32,6 +32,7 @@ from contracts.grants import (
     Status,
     Suspension,
     check_legal_basis,
+    derive_coverage,
     find_excess,
     get_approvers,
     get_grant,
@@ -134,7 +135,7 @@ def build_grant(
         decided=event,
         pending=pending,
         emergency=emergency,
-        normalization=dataset.tag_normalization,
+        coverage=derive_coverage(dataset, body.fields),
         margin_ms=get_margin_ms(context.state) if body.disclosure == "deferred" else 0,
     )
 
@@ -282,8 +283,16 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
         in_window=0,
     )
     record_approval(context, grant)
-    update_grant(context, approved)
+    update_grant(context, _with_coverage(context.state, approved))
     return None
+
+
+def _with_coverage(view: View, grant: Grant) -> Grant:
+    """Derive the coverage from all approved versions, so that no amendment hides an access."""
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    coverage = derive_coverage(dataset, grant.lifetime_terms.fields)
+    return msgspec.structs.replace(grant, coverage=coverage)
 
 
 def _must_provider_approve_again(context: Context, grant: Grant) -> bool:
@@ -679,10 +688,17 @@ def _check_hidden_persons(terms: GrantRequest, dataset: Dataset) -> Refusal | No
     """Refuse a limit on persons that would count further persons whom the grant hides.
 
     At the limit, only lookups of persons who were counted succeed. A consumer could so find the
-    child of a parent whom the row filter leaves out.
+    child of a parent whom the row filter leaves out, or learn that two vehicles have one owner.
     """
     if not terms.limits.subjects_max:
         return None
+    for name, kind in dataset.subject_kinds:
+        if kind == "local" and name in terms.fields and has_resident_subject(dataset):
+            detail = (
+                f"a limit on persons would reveal whether two values of {name} belong to the same "
+                "resident; limit the exchanges instead"
+            )
+            return Refusal("invalid-limits", detail)
     for name, identifier in dataset.about:
         if name in terms.fields and (terms.row_filter or identifier not in terms.fields):
             detail = (

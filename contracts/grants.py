@@ -18,6 +18,7 @@ an exchange and `is_overdue` whether a decision is late, so a grant expires with
 `contracts.grant_lifecycle` has the contracts that change a grant's status.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
@@ -31,9 +32,9 @@ from contracts.catalogue import (
     AccessMode,
     Dataset,
     FieldName,
-    Normalization,
     Sharing,
     get_dataset,
+    has_resident_subject,
 )
 from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
@@ -56,6 +57,10 @@ APPLICATIONS_MAX = 32
 """Maximum number of applications that one grant names."""
 
 Applications = Annotated[tuple[Identifier, ...], Meta(max_length=APPLICATIONS_MAX)]
+
+Coverage = Literal["full", "partial", "none"]
+"""How far residents' access logs cover a grant: all, some or none of the subject fields that its
+exchanges can tag hold the resident number."""
 
 DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
 """The request fields that determine what data subjects see, and when."""
@@ -406,7 +411,8 @@ class Grant(Format, frozen=True):
         searches: Number of exchanges in the access mode `search`.
         exports: Number of exchanges in the access mode `export`.
         exported_ms: Block time of the latest export, or 0 if there was none.
-        normalization: Copied from the dataset, so that the grant alone proves a person's tag.
+        coverage: Over all approved versions, or None if the dataset has no subject field. Stored
+            so that the grant alone proves what an access log must contain.
         tag_epochs: The epochs that have not expired, ending with `subjects_epoch`.
         expiry: The latest expiry, or None if nothing has expired.
         holds: The legal holds, at most one per party, oldest first.
@@ -443,7 +449,7 @@ class Grant(Format, frozen=True):
     searches: Natural = 0
     exports: Natural = 0
     exported_ms: Natural = 0
-    normalization: Normalization = ()
+    coverage: Coverage | None = None
     tag_epochs: tuple[TagEpoch, ...] = ()
     expiry: Expiry | None = None
     holds: Annotated[tuple[LegalHold, ...], Meta(max_length=2)] = ()
@@ -777,6 +783,21 @@ def _check_dataset_available(
     return None
 
 
+def derive_coverage(dataset: Dataset, fields: Iterable[str]) -> Coverage | None:
+    """Return the coverage of a grant of some fields, or None if the dataset has no subject field.
+
+    The primary subject field always counts, because a query may use it without a grant for it.
+    """
+    if dataset.subject_field is None:
+        return None
+    about, kinds = dict(dataset.about), dict(dataset.subject_kinds)
+    tagged = [dataset.subject_field, *(about[name] for name in fields if name in about)]
+    is_resident = [kinds[name] == "resident" for name in tagged]
+    if all(is_resident):
+        return "full"
+    return "partial" if any(is_resident) else "none"
+
+
 def needs_consent(view: View, request: GrantRequest, dataset: Dataset) -> bool:
     """Return True if the terms release data only about persons who have consented."""
     return dataset.subject_field is not None and is_consent(view, request.legal_basis)
@@ -795,6 +816,9 @@ def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Re
     others = sorted(set(request.fields) & dict(dataset.about).keys())
     obstacles = {
         "a dataset that is delivered externally": dataset.offer.delivery != "nodes",
+        f"persons who are identified by a local number ({dataset.subject_field})": (
+            not has_resident_subject(dataset)
+        ),
         "access modes other than lookup": request.modes != ("lookup",),
         f"fields about other persons ({', '.join(others)})": bool(others),
         "onward sharing": request.onward,

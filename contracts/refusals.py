@@ -178,6 +178,15 @@ REFUSALS: dict[str, ErrorCode] = {
         "The department has not published this document, or has replaced it.",
         "Publish it again, or propose the newer one.",
     ),
+    "invalid-resident-number": InvalidRequest(
+        "The declaration of the resident number is invalid, or changes one that is in use.",
+        "Correct the patterns. Once a dataset has a resident field, patterns can only be added.",
+    ),
+    "no-resident-number": InvalidRequest(
+        "The consortium has not declared the number with which people sign in.",
+        "Propose it with `concordat consortium propose set-resident-number`, and repeat this after "
+        "the vote.",
+    ),
     "invalid-issuer": InvalidRequest(
         "The description of the sign-in issuer is inconsistent.",
         "Give both or neither of the claims for representatives.",

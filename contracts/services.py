@@ -169,8 +169,8 @@ class Call(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         query: The query string, without the question mark.
         headers: The forwarded headers, with lowercase names, sorted.
         body_sha256: The digest of the request body, in hexadecimal.
-        subjects: The normalized identifiers that the request names, sorted. With them, auditors can
-            check the tags without the body.
+        subjects: The identifiers that the request names, as tagged, sorted. With them, auditors
+            can check the tags without the body.
         base_url: The URL at which the caller reached the service. It replaces the service's own in
             the response. Empty for SOAP.
     """

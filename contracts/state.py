@@ -17,6 +17,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `roster/departing`                              | ids of retired nodes, oldest first      |
 | `roster/target`                                 | ids of the target voters, sorted        |
 | `roster/portal`                                 | Portal, once an issuer was added        |
+| `roster/resident-number`                        | ResidentNumberState, once declared      |
 | `registration/` number, 8 bytes                 | Registration                            |
 | `rules/next`                                    | ScheduledUpgrade, once an upgrade is scheduled |
 | `proposal/` proposal id                         | Proposal                                |
@@ -80,6 +81,7 @@ NODES = b"roster/nodes"
 DEPARTING_NODES = b"roster/departing"
 TARGET_VOTERS = b"roster/target"
 PORTAL = b"roster/portal"
+RESIDENT_NUMBER = b"roster/resident-number"
 PROPOSALS_LIST = b"list/proposals"
 PROVIDERS_LIST = b"list/providers"
 WITHDRAWALS_LIST = b"list/withdrawals"

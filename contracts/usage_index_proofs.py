@@ -14,7 +14,6 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
-from contracts.catalogue import normalize_identifier
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags
 from contracts.grants import Grant, get_grant
 from contracts.ledger_reader import read_item
@@ -232,7 +231,7 @@ class SubjectAccessProof(Format, frozen=True):
         """Verify that these are all of the person's accesses in the index.
 
         Args:
-            identifier: The person's identifier, normalized as the grant declares.
+            identifier: The person's identifier (`contracts.catalogue.to_identifier`).
             key: The grant's public tag key for this epoch, taken from the ledger.
             root: The root of the provider's index, taken from the ledger.
 
@@ -339,8 +338,7 @@ class VerifiableAccessLog(Format, frozen=True):
                 grant, proof = grants[grant_id], proofs.get((grant_id, epoch))
                 has_expired = grant.expiry is not None and epoch <= grant.expiry.epoch
                 if proof is not None:
-                    normalized = normalize_identifier(identifier, grant.normalization)
-                    proof.check(normalized, key=key, root=root)
+                    proof.check(identifier, key=key, root=root)
                 elif has_expired:
                     continue
                 elif epoch < grant.subjects_epoch:
@@ -369,7 +367,7 @@ class VerifiableAccessLog(Format, frozen=True):
     def list_accesses(self) -> list[tuple[bytes, list[IndexedAccess]]]:
         """Return the grant id and the accesses, oldest first, of each list in a verified log.
 
-        Identifiers that a dataset normalizes alike have one list, which is returned once.
+        The list of a repeated identifier is returned once.
         """
         terms = {each.digest: each for each in map(ACCESS_TERMS.decode, self.terms)}
         proofs = {proof.access_list.key: proof for proof in chain(*self.accesses)}

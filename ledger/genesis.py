@@ -55,6 +55,10 @@ LINEAGE_MAX = 64
 BYZANTINE_VOTERS = "byzantine-voters"
 """The setting that determines the certificate quorum (`ledger.checkpoints`). Fixed at genesis."""
 
+PATTERNS_MAX = 16
+"""Maximum number of patterns of the resident number."""
+
+Pattern = Annotated[str, Meta(min_length=1, max_length=200)]
 Title = Annotated[str, Meta(min_length=1, max_length=200)]
 Address = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9.\[\]:-]{1,253}:[0-9]{1,5}\Z")]
 
@@ -160,6 +164,25 @@ class Setting(Format, frozen=True):
     value: Natural
 
 
+class ResidentNumber(Format, frozen=True):
+    """The number with which people sign in to My data (`contracts.resident_number`).
+
+    Attributes:
+        title: What people call it, such as "Citizen service number".
+        patterns: Regular expressions of fixed length, such as `[0-9]{9}`. The official spelling of
+            each number matches one of them.
+        translations: Of the title.
+    """
+
+    title: Title
+    patterns: Annotated[tuple[Pattern, ...], Meta(min_length=1, max_length=PATTERNS_MAX)]
+    translations: Translations = ()
+
+    def __post_init__(self) -> None:
+        """Reject translations that are not in canonical order."""
+        check_order(self.translations)
+
+
 class Predecessor(Format, frozen=True):
     """The ledger that a successor ledger continues.
 
@@ -193,6 +216,8 @@ class Genesis(Format, frozen=True):
         suite: The cipher suite of the whole ledger. 1 is Ed25519 with SHA-256. Another suite would
             get another number, and its keys, signatures and hashes may have other lengths.
         translations: Of the title.
+        resident_number: None if the founders declare none, and for a successor ledger, which
+            inherits it with the state.
         continues: The predecessor, if this is a successor ledger.
     """
 
@@ -206,6 +231,7 @@ class Genesis(Format, frozen=True):
     settings: tuple[Setting, ...]
     suite: Literal[1] = 1
     translations: Translations = ()
+    resident_number: ResidentNumber | None = None
     continues: Predecessor | None = None
 
     def __post_init__(self) -> None:

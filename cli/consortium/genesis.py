@@ -44,6 +44,7 @@ from ledger.errors import LedgerError
 from ledger.genesis import (
     EnrolledDepartment,
     GenesisFile,
+    ResidentNumber,
     Setting,
     parse_enrolment_file,
     parse_genesis_file,
@@ -68,8 +69,12 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
 )
 @voters_option
 @settings_option
+@click.option("--resident-number", "number_title", help="What the resident number is called.")
+@click.option("--number-pattern", "patterns", multiple=True, help="Its format; repeatable.")
 @format_option
 def assemble(
+    number_title: str | None,
+    patterns: tuple[str, ...],
     enrolments: tuple[Path, ...],
     title: str,
     translations: Translations,
@@ -110,6 +115,7 @@ def assemble(
             created_ms=time.time_ns() // 1_000_000,
             voters=voters,
             settings=settings,
+            resident_number=ResidentNumber(number_title, patterns) if number_title else None,
         )
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None

@@ -64,6 +64,9 @@ _GENESIS = {
     "settings": array(fields(name=NAME, value=natural)),
     "suite": version,
     "translations": TRANSLATIONS,
+    "resident_number": optional(
+        fields(title=TITLE, patterns=array(TITLE, minimum=1, maximum=16), translations=TRANSLATIONS)
+    ),
 }
 GENESIS = fields(**_GENESIS)
 SUCCESSOR_GENESIS = fields(
@@ -112,7 +115,6 @@ LIMITS = fields(
     ),
     subjects_max=natural,
 )
-NORMALIZATION = array(literal("lowercase", "trim", "unpad", "uppercase"), maximum=3)
 _ACCESS_MODE = literal("call", "export", "lookup", "search")
 _RECEIPT_MODE = literal("export", "lookup", "read", "search", "write")
 _ROW_FILTER = array(
@@ -220,7 +222,7 @@ GRANT = fields(
     searches=natural,
     exports=natural,
     exported_ms=natural,
-    normalization=NORMALIZATION,
+    coverage=optional(literal("full", "partial", "none")),
     tag_epochs=array(fields(period=natural, until_ms=natural), maximum=100),
     expiry=optional(fields(period=natural, epoch=natural, until_ms=natural, event=_EVENT)),
     holds=array(fields(reason=REASON, event=_EVENT), maximum=2),

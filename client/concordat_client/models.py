@@ -134,7 +134,7 @@ class Dataset(TypedDict):
     fields: list[dict[str, str]]
     subject_field: str | None
     about: dict[str, str]
-    normalization: list[str]
+    subject_kinds: dict[str, str]
     change_field: str | None
     service: dict[str, Any] | None
     classification: str

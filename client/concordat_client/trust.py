@@ -41,8 +41,8 @@ FILE_BYTES_MAX = 64 * 1024 * 1024
 
 GENESIS_BYTES_MAX = 4 * 1024 * 1024
 
-_SUCCESSOR_PREFIX = b"\x99"
-"""First byte of a successor ledger's genesis, which is a MessagePack array of nine fields."""
+_SUCCESSOR_PREFIX = b"\x9a"
+"""First byte of a successor ledger's genesis, which is a MessagePack array of ten fields."""
 
 VOTER_CHAIN_REMEDY = (
     "If the voters have changed since the genesis, also pass the ledger's latest voter chain. "

@@ -248,6 +248,7 @@ class Cluster:
             "assemble",
             *enrolments,
             *self._get_title_options("Example City"),
+            *("--resident-number", "ID number", "--number-pattern", "SYN-[0-9]{6}"),
             *("-o", str(self.genesis)),
             *(part for setting in settings for part in ("--set", setting)),
         )

@@ -25,6 +25,7 @@ from pathlib import Path
 import click
 import structlog
 import uvicorn
+from msgspec.structs import replace
 
 from common.founding import assemble_genesis
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
@@ -33,7 +34,7 @@ from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from ledger import store_keys
 from ledger.codec import Format, encode
-from ledger.genesis import Setting
+from ledger.genesis import ResidentNumber, Setting
 from node.admin import sample_api
 from node.admin.init import init_node
 from node.admin.output import flush_result, report
@@ -55,6 +56,8 @@ from node.web.tls_certificate import HttpCertificate
 from node.web.tokens import PREFIX
 
 YEAR_MS = 365 * 86_400_000
+
+RESIDENT_NUMBER = ResidentNumber("ID number", ("SYN-[0-9]{4}",), (("zh-Hans", "身份证件号码"),))
 
 _PEOPLE = [
     ("SYN-0001", "Ada Example", "1990-01-31", 1),
@@ -296,7 +299,7 @@ async def _set_up_sample_service(
     """Publish the sample API as `concordat dataset add-service` would, and grant all of it."""
     proposal = propose_service(description_path.read_bytes(), identifiers=["id_number"])
     offer = DatasetOffer("residence", "personal", "conditional", True)
-    document = encode(proposal.description)
+    document = encode(replace(proposal.description, subject_kinds=(("id_number", "resident"),)))
     await _submit(registry, "dataset.publish", offer, "residence", document=document)
     fields = tuple(sorted(field.name for field in proposal.description.fields))
     await _ensure_grant(registry, desk, "residence", fields, ("call",))
@@ -337,6 +340,7 @@ def _create_consortium(
     http_listen: str,
     *,
     settings: tuple[Setting, ...] = (),
+    resident_number: ResidentNumber = RESIDENT_NUMBER,
     separate_hosts: bool = False,
 ) -> None:
     """Create the departments' keys, genesis and configurations, and the registry's source.
@@ -363,6 +367,7 @@ def _create_consortium(
         translations=(("zh-Hans", "开发用联盟"),),
         created_ms=time.time_ns() // 1_000_000,
         settings=settings,
+        resident_number=resident_number,
     )
     copies = [genesis.signed(name, load_signer(base / name / "keys/record.key")) for name in names]
     for name in names:
@@ -397,6 +402,7 @@ async def _set_up_sample_grant(
             Field("registered", "boolean", "whether the residence is current"),
         ),
         subject_field="id_number",
+        subject_kinds=(("id_number", "resident"),),
     )
     offer = DatasetOffer(dataset, "personal", "conditional", True, delivery=delivery)
     await _submit(

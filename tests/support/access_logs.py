@@ -14,7 +14,6 @@ from contracts.catalogue import (
     Field,
     FieldType,
     ReceiptMode,
-    normalize_identifier,
 )
 from contracts.exchanges import (
     Receipt,
@@ -44,6 +43,7 @@ from node.privacy.usage_index.tree import (
 )
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
+from support.identifiers import resident
 from support.index_store import index_batch
 from support.leveldb_ledger import GRANT_TERMS, grant_request
 from support.service_operations import PERSONS
@@ -74,7 +74,7 @@ class PatientRegister:
         fields = tuple(
             Field(name, id_type if name == "id_number" else "text", name) for name in FIELDS
         )
-        document = encode(Description("Patients", "", fields, "id_number", NORMALIZATION))
+        document = encode(Description("Patients", "", fields, "id_number", resident("id_number")))
         offer = DatasetOffer("patients", "personal", "conditional", True)
         self._write("health", "dataset.publish", offer, document=document)
 
@@ -126,7 +126,7 @@ class PatientRegister:
     def add_service_grant(self) -> bytes:
         """Publish the service `persons`, and return the id of a grant on `get` and `move`."""
         offer = DatasetOffer("persons", "personal", "conditional", True)
-        document = encode(msgspec.structs.replace(PERSONS, normalization=NORMALIZATION))
+        document = encode(PERSONS)
         self._write("health", "dataset.publish", offer, document=document)
         return self.add_grant(dataset="persons", fields=("get", "move"), modes=("call",))
 
@@ -202,7 +202,7 @@ class PatientRegister:
     def _normalize(self, identifier: str, grant_id: bytes) -> str:
         grant = get_grant(self.branch.replay.view(), grant_id)
         assert grant is not None
-        return normalize_identifier(identifier, grant.normalization)
+        return identifier
 
     def prove(self, log: VerifiableAccessLog | None) -> bytes:
         """Return the file that a person downloads. `log` is None if the provider is silent."""

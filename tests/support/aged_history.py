@@ -55,6 +55,7 @@ from node.replication.storage.ledger_view import LedgerView
 from node.replication.storage.scope_schedule import Scope
 from support import id_tokens
 from support.aged_indexes import build_indexes
+from support.identifiers import resident
 from support.offline_ledger import SETTINGS, LedgerWriter, RecordSigner, open_ledger
 
 PROVIDER, CONSUMER, RECOUNTER = DEPARTMENTS = ("registry", id_tokens.PORTAL, "taxes")
@@ -425,7 +426,7 @@ class HistoryWriter:
     def _add_datasets_and_grants(self) -> None:
         plan, history = self._plan, self._history
         fields = tuple(Field(name, "text", name) for name in FIELDS)
-        description = Description("Residents", "", fields, "id_number")
+        description = Description("Residents", "", fields, "id_number", resident("id_number"))
         for name, retention_ms in plan.retentions_ms.items():
             self._publish_dataset(name, description, retention_ms=retention_ms)
         datasets = list(plan.retentions_ms)

@@ -42,6 +42,7 @@ from contracts.services import Operation, Service, SubjectLocator
 from contracts.shared_documents import DocumentPublish
 from ledger.attachments import items_root
 from ledger.codec import encode
+from support.identifiers import resident
 from support.leveldb_ledger import GRANT_TERMS
 from support.sample_ledger import SampleLedger
 
@@ -145,13 +146,17 @@ def make_council_ledger(utc_offset: str | None = None) -> CouncilLedger:
 def _publish_others(ledger: CouncilLedger) -> None:
     fields = (Field("id_number", "text", "id_number"),)
     offer = DatasetOffer("patients", "personal", "conditional", True, delivery="external")
-    document = encode(Description("Patients", "for tests", fields, "id_number"))
+    document = encode(
+        Description("Patients", "for tests", fields, "id_number", resident("id_number"))
+    )
     ledger.send("health", "dataset.publish", offer, document=document)
     locators = (SubjectLocator("json", "$[*].id"),)
     operation = Operation("list", "read", "GET", "/guests", response_subjects=locators)
     service = Service("rest", bytes(32), (operation,))
     fields = (Field("list", "operation", "list"),)
-    document = encode(Description("Guests", "for tests", fields, "person", service=service))
+    document = encode(
+        Description("Guests", "for tests", fields, "person", resident("person"), service=service)
+    )
     offer = DatasetOffer("guests", "personal", "conditional", True)
     ledger.send("tourism", "dataset.publish", offer, document=document)
 

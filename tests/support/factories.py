@@ -30,6 +30,7 @@ from ledger.statements import (
     genesis_statement,
     record_statement,
 )
+from support.identifiers import RESIDENT_NUMBER
 
 DEPARTMENTS = {
     "civil-affairs": "Bureau of Civil Affairs",
@@ -110,6 +111,7 @@ class InMemoryConsortium:
             departments=founders,
             voters=tuple(sorted(self.node_ids[: self.voter_count])),
             settings=tuple(Setting(name, value) for name, value in sorted(self.settings)),
+            resident_number=RESIDENT_NUMBER,
         )
         genesis_bytes = encode(genesis)
         statement = genesis_statement(sha256(genesis_bytes).digest())

@@ -11,6 +11,7 @@ from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import DISCLOSURE_FIELDS, GrantRequest
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import RowCondition
+from support.identifiers import resident
 
 T = TypeVar("T")
 
@@ -24,6 +25,7 @@ DESCRIPTION = Description(
         Field("children", "integer", "a number"),
     ),
     "id_number",
+    resident("id_number"),
 )
 """With `OFFER`, a dataset of `registry` that fits the request and its amendable variants."""
 

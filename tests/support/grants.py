@@ -8,6 +8,7 @@ from contracts.limits import Limits
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.web.handlers.context import DepartmentContext
+from support.identifiers import resident
 
 
 def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:
@@ -20,7 +21,9 @@ def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:
 async def request_grant(services: Sequence[DepartmentContext]) -> bytes:
     """Request a dataset of the first department as the second, and return the grant id."""
     registry, desk = services
-    described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")
+    described = Description(
+        "Residents", "", (Field("id_number", "text", "who"),), "id_number", resident("id_number")
+    )
     offer = DatasetOffer("residents", "personal", "conditional", True)
     await _submit(registry, "dataset.publish", offer, "offer", document=encode(described))
     now_ms = desk.node.clock.now_ms()

@@ -24,6 +24,7 @@ from node.replication.credentials.identity import load_identity
 from node.replication.credentials.pkcs11 import Pkcs11Uri
 from node.web.tokens import TokenStore
 from support.cluster import CHINESE_TITLES, Cluster
+from support.identifiers import RESIDENT_NUMBER
 
 DAY_MS = 86_400_000
 ROLES = ("app", "steward", "auditor", "dpo", "operator", "delegate", "reporter")
@@ -84,6 +85,7 @@ def bootstrap_cluster(
         departments=tuple(enrolled),
         voters=tuple(sorted(entry.nodes[0].node_id for entry in voting)),
         settings=tuple(sorted(settings, key=lambda entry: entry.name)),
+        resident_number=RESIDENT_NUMBER,
     )
     genesis_bytes = encode(genesis)
     statement = genesis_statement(sha256(genesis_bytes).digest())

@@ -17,6 +17,7 @@ from node.replication.replica.settings import ReplicaSettings
 from node.replication.runtime.signature_pool import check_all
 from node.replication.storage.leveldb import LedgerStore
 from support.factories import START_MS, InMemoryConsortium
+from support.identifiers import resident
 
 
 @dataclass(slots=True)
@@ -140,6 +141,7 @@ def dataset(
         description="for tests",
         fields=(Field("id_number", "text", "who"), Field("name", "text", "name")),
         subject_field=subject,
+        subject_kinds=resident(subject),
     )
     offer = DatasetOffer(name, "personal" if subject else "internal", "conditional", True)
     return consortium.record(

@@ -16,7 +16,7 @@ from contracts.membership import Action
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import parse_any_leaf
-from ledger.genesis import Setting
+from ledger.genesis import ResidentNumber, Setting
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
@@ -28,6 +28,7 @@ from node.gateway.exchange.consumer.kinds import TableQuery
 from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext
 from support import event_loop
+from support.identifiers import RESIDENT_NUMBER
 from support.ports import free_ports
 
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -103,6 +104,7 @@ def run(
     prepare: Callable[[Path], None] | None = None,
     window_ms: int = 10_000,
     settings: tuple[Setting, ...] = (),
+    resident_number: ResidentNumber = RESIDENT_NUMBER,
     others: tuple[str, ...] = (),
     timeout_s: float = 60,
 ) -> None:
@@ -134,7 +136,13 @@ def run(
     ledger_settings = sorted(
         (*settings, Setting("release-window-ms", window_ms)), key=lambda each: each.name
     )
-    _create_consortium(folder, names, f"127.0.0.1:{port}", settings=tuple(ledger_settings))
+    _create_consortium(
+        folder,
+        names,
+        f"127.0.0.1:{port}",
+        settings=tuple(ledger_settings),
+        resident_number=resident_number,
+    )
     if prepare is not None:
         prepare(folder)
     event_loop.run(main())

@@ -35,6 +35,7 @@ from node.gateway.sources.sql import SqlSource
 from node.replication.credentials.identity import create_identity
 from node.replication.peers.rpc import RpcError
 from node.system.threads import in_thread
+from support.identifiers import resident
 
 MARRIAGES = Description(
     title="Marriages",
@@ -47,7 +48,7 @@ MARRIAGES = Description(
         Field("spouse_income", "integer", "", about="spouse"),
     ),
     subject_field="person",
-    normalization=("trim", "uppercase"),
+    subject_kinds=resident("person", "spouse"),
     change_field="income",
 )
 FIELDS = tuple(field.name for field in MARRIAGES.fields)

@@ -25,6 +25,7 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from support.factories import START_MS, InMemoryConsortium
 from support.forged_ledgers import Branch
+from support.identifiers import resident
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY
 
 
@@ -53,6 +54,7 @@ class SampleLedger:
             description="for tests",
             fields=tuple(Field(each, "text", each) for each in names),
             subject_field=names[0] if person else None,
+            subject_kinds=resident(names[0] if person else None),
             translations=(("zh", f"数据集{dataset_name}"),),
         )
         origins = tuple(sorted(self.grants[each] for each in derived_from))

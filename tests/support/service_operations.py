@@ -12,6 +12,7 @@ from contracts.services import (
     Service,
     SubjectLocator,
 )
+from support.identifiers import resident
 
 GET = Operation(
     "get",
@@ -46,7 +47,9 @@ def describe(*operations: Operation, **changes: Any) -> Description:
         Field(operation.name, "operation", "", title=f"{operation.name.title()} a person")
         for operation in operations
     ]
-    return Description("Persons", "", tuple(fields), "id_number", service=service)
+    return Description(
+        "Persons", "", tuple(fields), "id_number", resident("id_number"), service=service
+    )
 
 
 def varied(old: Operation, **changes: Any) -> Description:

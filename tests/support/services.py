@@ -29,6 +29,7 @@ from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import HttpRequest
 from node.web.handlers.context import DepartmentContext
+from support.identifiers import resident
 
 DATASET, APPLICATION, PURPOSE = "persons", "developer-app", "dpv:ResearchAndDevelopment"
 JSON = "application/json"
@@ -82,7 +83,14 @@ SERVICE = Service("rest", sha256(OPENAPI).digest(), OPERATIONS)  # type: ignore[
 def describe_service(service: Service) -> Description:
     """Return the description of a service whose persons are identified by `id_number`."""
     fields = [Field(operation.name, "operation", "") for operation in service.operations]
-    return Description("Persons", "Synthetic people.", tuple(fields), "id_number", service=service)
+    return Description(
+        "Persons",
+        "Synthetic people.",
+        tuple(fields),
+        "id_number",
+        resident("id_number"),
+        service=service,
+    )
 
 
 DESCRIPTION = describe_service(SERVICE)

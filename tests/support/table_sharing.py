@@ -72,6 +72,7 @@ def describe(dataset: str = "people", /, **types: str) -> dict[str, Any]:
         "title": dataset,
         "fields": [{"name": name, "type": kind, "meaning": name} for name, kind in types.items()],
         "subject_field": next(iter(types)),
+        "subject_kinds": {next(iter(types)): "resident"},
         "classification": "personal",
         "sharing": "conditional",
     }

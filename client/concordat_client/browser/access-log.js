@@ -90,17 +90,6 @@ const toEightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
 const fromEightBytes = (data) => Number(`0x${hex(data)}`);
 const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 32)));
 
-/** Applies a dataset's normalization, like `contracts.catalogue.normalize_identifier`. */
-function normalizeIdentifier(identifier, steps) {
-  const padding = /^[ \t\n\r\u00a0\u3000]+|[ \t\n\r\u00a0\u3000]+$/g;
-  const composed = identifier.normalize("NFC");
-  let text = steps.includes("trim") ? composed.replace(padding, "") : composed;
-  if (steps.includes("unpad") && /^[0-9]+$/.test(text)) return text.replace(/^0+/, "") || "0";
-  if (steps.includes("uppercase")) text = text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
-  else if (steps.includes("lowercase")) text = text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
-  return text.normalize("NFC");
-}
-
 /** Yields to the event loop every 40 ms, because each tag takes a few ms to verify. */
 async function yieldToPage() {
   if (performance.now() - yieldToPage.since < 40) return;
@@ -126,7 +115,7 @@ async function verifyLists(root, provider, log, grants) {
       isWhole &&= Boolean(entry);
       if (!entry) continue;
       await yieldToPage();
-      const message = join(SUBJECT, grantId, utf8.encode(normalizeIdentifier(identifier, grant.normalization)));
+      const message = join(SUBJECT, grantId, utf8.encode(identifier));
       const output = await verifyVrf(key, message, entry.tag_proof);
       require(output, "wrong-subject");
       const indexKey = join(grantId, output.slice(0, 32));

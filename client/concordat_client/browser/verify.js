@@ -110,7 +110,7 @@ const versioned = (i, read) => (values) => {
 // Parts 2, 3, 4, 9 and 10
 
 const NODE = fields("node_id proposal_key tls_key publication_key rpc_address");
-const GENESIS_FIELDS = "version title created_ms departments voters settings suite translations";
+const GENESIS_FIELDS = "version title created_ms departments voters settings suite translations resident_number";
 const DEPARTMENTS = {
   departments: arrayOf(fields("department title record_keys nodes recovery_key translations", { nodes: arrayOf(NODE) })),
 };
@@ -140,7 +140,7 @@ export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
     "events receipts original_request subjects_epoch deferral also_suspended " +
-    "searches exports exported_ms normalization tag_epochs expiry holds margin_ms earlier_terms",
+    "searches exports exported_ms coverage tag_epochs expiry holds margin_ms earlier_terms",
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
     expiry: fields("period epoch until_ms event"),
@@ -319,7 +319,7 @@ async function loadTrust(genesis, voters) {
   require(!["genesis/1", "genesis/2", "genesis/3"].includes(concordat), "unsupported-version");
   const raw = unbase64(encoded);
   const values = unpack(raw);
-  const isSuccessor = values.length === 9;
+  const isSuccessor = values.length === 10;
   const config = (isSuccessor ? SUCCESSOR_GENESIS : GENESIS)(values);
   require(config.suite === 1, "unsupported-version");
   const ledgerId = await sha(raw);

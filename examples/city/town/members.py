@@ -108,6 +108,7 @@ class Register:
                 for field, (kind, meaning) in self.fields.items()
             ],
             "subject_field": self.subject,
+            "subject_kinds": {self.subject: "resident"} if self.subject else {},
             "classification": self.classification,
             "sharing": "open" if self.subject is None else "conditional",
             "authoritative": True,

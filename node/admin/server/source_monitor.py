@@ -12,6 +12,7 @@ import structlog
 
 from contracts import catalogue
 from contracts.catalogue import SourceField
+from contracts.resident_number import get_patterns
 from contracts.state import View
 from node.alarms import Alarm
 from node.errors import ConfigInvalid, NodeError
@@ -46,13 +47,9 @@ log = structlog.get_logger("concordat")
 def published_fields(view: View, publisher: str, name: str) -> tuple[SourceField, ...]:
     """Return the currently published fields of a dataset, or none if it is not published."""
     dataset = catalogue.get_dataset(view, publisher, name)
-    return () if dataset is None else _source_fields(dataset)
-
-
-def _source_fields(dataset: catalogue.Dataset) -> tuple[SourceField, ...]:
-    if dataset.status == "withdrawn":
+    if dataset is None or dataset.status == "withdrawn":
         return ()
-    return catalogue.source_fields(dataset)
+    return catalogue.source_fields(dataset, get_patterns(view))
 
 
 def find_source_errors(

@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from contracts.catalogue import TRIMMED_CHARACTERS
+from common.identifiers import BLANKS
 from node.gateway.drafting.field_types import PLACEHOLDERS
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.layouts import TOTAL_PATTERN
@@ -98,7 +98,7 @@ def find_examples(source: FileSource, field: str, words: Sequence[str] = ()) -> 
 
 def find_spellings(source: FileSource, field: str) -> list[str]:
     """Return a value for each use of case, surrounding whitespace and a leading apostrophe."""
-    rows = source.query_column(field, _SPELLINGS, whitespace=TRIMMED_CHARACTERS)
+    rows = source.query_column(field, _SPELLINGS, whitespace=BLANKS)
     return [value for (value,) in rows]
 
 

@@ -11,9 +11,9 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from common.identifiers import BLANKS
 from contracts.catalogue import (
     FIELDS_MAX,
-    TRIMMED_CHARACTERS,
     FieldType,
     QueryRefused,
     SourceField,
@@ -132,7 +132,7 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
             for each in drafted
         ],
         "subject_field": None,
-        "normalization": [],
+        "subject_kinds": {},
         "classification": None,
         "sharing": None,
     }
@@ -223,12 +223,12 @@ def find_spelling_problems(
         return [f"the spelling of identifiers could not be checked: {error}"]
     texts = [value for value in values if isinstance(value, str)]
     problems = []
-    if any(text != text.strip(TRIMMED_CHARACTERS) for text in texts):
+    if any(text != text.strip(BLANKS) for text in texts):
         problems.append("some identifiers have surrounding whitespace; declare normalization trim")
     ascii_texts = [text for text in texts if text.isascii()]
     if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
         problems.append("identifiers occur in both cases; declare normalization uppercase")
-    elif ignores_case and not {"lowercase", "uppercase"}.intersection(field.normalization):
+    elif ignores_case:
         step = "lowercase" if any(map(str.islower, ascii_texts)) else "uppercase"
         problems.append(
             f"the column ignores case, but lookups would not; declare normalization {step}"

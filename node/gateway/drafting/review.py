@@ -24,7 +24,7 @@ from ledger.records import DOCUMENT_BYTES_MAX
 from node.gateway.drafting.interfaces import InvalidDescription, to_title
 from node.gateway.drafting.patterns import match_operations
 from node.gateway.drafting.reachability import block_unpublished_paths, is_batch_operation
-from node.gateway.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, describe_service
+from node.gateway.drafting.services import ServiceProposal, describe_service
 from node.gateway.protocols.json import InvalidJson, find_values
 from node.gateway.protocols.xml import InvalidXml, XmlDocument
 
@@ -136,7 +136,7 @@ def add_subject_field(offer: dict[str, Any]) -> None:
         offer: The JSON form of a `Description`, with its `classification`.
     """
     if offer["classification"] in PERSONAL_CLASSIFICATIONS and offer["subject_field"] is None:
-        offer |= {"subject_field": "person_id", "normalization": list(DEFAULT_NORMALIZATION)}
+        offer |= {"subject_field": "person_id"}
 
 
 def _check_publishable(proposal: ServiceProposal, described: Description) -> None:

@@ -11,7 +11,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from contracts.catalogue import Description, Field, Normalization
+from contracts.catalogue import Description, Field
 from contracts.service_rules import find_invalid_operation
 from contracts.services import Operation, Service
 from ledger.codec import Decoder, encode
@@ -36,9 +36,6 @@ from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""
-
-DEFAULT_NORMALIZATION: Normalization = ("trim", "unpad", "uppercase")
-"""Many services read ` ab1` as `AB1` and `0123` as `123`, so these get the same subject tag."""
 
 _OPERATION: Decoder[Operation] = Decoder(Operation, what="operation", bytes_max=DOCUMENT_BYTES_MAX)
 
@@ -137,12 +134,11 @@ def describe_service(base: Description, service: Service, identifier: str | None
         each.request_subjects or each.response_subjects for each in service.operations
     )
     subject = _choose_name(identifier or "", "person_id", fields) if has_persons else None
-    normalization = base.normalization if base.subject_field else DEFAULT_NORMALIZATION
     return replace(
         base,
         fields=tuple(fields.values()),
         subject_field=subject,
-        normalization=normalization if has_persons else (),
+        subject_kinds=base.subject_kinds if has_persons else (),
         service=service,
     )
 

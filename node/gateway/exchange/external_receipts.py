@@ -11,9 +11,13 @@ import hmac
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
+from msgspec.structs import replace
+
+from common.identifiers import identify
 from contracts.access_modes import accessed_fields, find_mode_refusal
-from contracts.catalogue import Dataset, Query, ReceiptMode, get_dataset
+from contracts.catalogue import Dataset, Query, ReceiptMode, get_dataset, get_subject_fields
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
@@ -25,6 +29,7 @@ from contracts.exchanges import (
     subjects_root,
 )
 from contracts.external_exchanges import (
+    TEXT_LENGTH_MAX,
     Report,
     classify_external_exchange,
     encode_external_exchange,
@@ -33,6 +38,8 @@ from contracts.external_exchanges import (
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.periods import period_of
+from contracts.resident_number import get_patterns
+from contracts.state import View
 from node.gateway.exchange.batcher import ReceiptTerms
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
@@ -50,7 +57,8 @@ class ExternalAccess:
     """An external exchange that is within the terms of its grant.
 
     Attributes:
-        subjects: The accessed fields about each data subject, by normalized identifier.
+        exchange: The result of `convert_subjects`.
+        subjects: The accessed fields about each data subject, by identifier.
     """
 
     exchange: Report
@@ -69,8 +77,32 @@ class PreparedReceipt:
     vault_entry: PendingEntry
 
 
+def convert_subjects(view: View, dataset: Dataset, exchange: Report) -> Report:
+    """Return a gateway's report with the identifiers to tag, so that auditors convert nothing.
+
+    Raises:
+        ExchangeRefused: A subject field is unknown, or an identifier is blank or too long.
+    """
+    fields = get_subject_fields(dataset, get_patterns(view))
+    converted: dict[str, list[str]] = {}
+    for name, number in list_subjects(dataset, exchange):
+        if name is None or name not in fields:
+            raise ExchangeRefused(
+                "invalid-report", "subjects: the dataset has no such subject field"
+            )
+        if not number.strip():
+            raise ExchangeRefused("invalid-report", "subjects: an identifier is blank")
+        identifier = identify(fields[name], number)
+        if len(identifier) > TEXT_LENGTH_MAX:
+            raise ExchangeRefused("invalid-report", "subjects: an identifier is too long")
+        converted.setdefault(name, []).append(identifier)
+    if isinstance(exchange.subjects, dict):
+        return replace(exchange, subjects={name: tuple(each) for name, each in converted.items()})
+    return replace(exchange, subjects=tuple(chain(*converted.values())))
+
+
 def resolve_access(
-    grant: Grant, dataset: Dataset, exchange: Report, exchange_id: bytes
+    view: View, grant: Grant, dataset: Dataset, exchange: Report, exchange_id: bytes
 ) -> ExternalAccess:
     """Check an exchange's fields, mode and application against a grant, and list its subjects.
 
@@ -86,19 +118,14 @@ def resolve_access(
         raise ExchangeRefused(
             "application-not-granted", f"the grant does not name {exchange.application}"
         )
-    subject_fields = {dataset.subject_field, *dict(dataset.about).values()} - {None}
+    exchange = convert_subjects(view, dataset, exchange)
     accessed = accessed_fields(dataset, terms, fields, Query())
     subjects: dict[str, frozenset[str]] = {}
     for field, identifier in list_subjects(dataset, exchange):
-        if field is None or field not in subject_fields:
-            raise ExchangeRefused(
-                "invalid-report", "subjects: the dataset has no such subject field"
-            )
-        if not identifier.strip():
-            raise ExchangeRefused("invalid-report", "subjects: an identifier is blank")
+        assert field is not None, "checked by convert_subjects"
         about = accessed.get(field, frozenset([field]))
         subjects[identifier] = about | subjects.get(identifier, about)
-    if mode == "lookup" and subject_fields and not subjects:
+    if mode == "lookup" and dataset.subject_field is not None and not subjects:
         raise ExchangeRefused("invalid-report", "a lookup must list its subjects")
     if mode == "export" and subjects:
         raise ExchangeRefused(

@@ -6,13 +6,11 @@ grants and the period that it covers.
 
 import json
 from collections.abc import Iterator
-from contextlib import suppress
 
 from audit.openings import OpenedGroup, Opening, RequestOpening
 from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
 from contracts.access_modes import named_subjects
 from contracts.catalogue import (
-    SUBJECT_TYPES,
     Dataset,
     QueryRefused,
     get_dataset,
@@ -131,7 +129,7 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     """Return the identifiers of the data subjects that an exchange's query names, if any.
 
     Field types may have been corrected since the exchange. So only the conditions on subject fields
-    are parsed, with each type that these fields can have.
+    are parsed.
     """
     grant = get_grant(view, entry.grant_id)
     assert grant is not None, "the grant of an exchange exists"
@@ -152,10 +150,10 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
         return frozenset()
     fields = [field for field in source_fields(dataset) if field.is_subject and field.name in where]
     naming = json.dumps({"where": {field.name: where[field.name] for field in fields}}).encode()
-    for kind in SUBJECT_TYPES:
-        with suppress(QueryRefused):
-            return named_subjects(parse_query(naming, [f._replace(type=kind) for f in fields]))
-    return frozenset()
+    try:
+        return named_subjects(parse_query(naming, fields))
+    except QueryRefused:
+        return frozenset()
 
 
 def list_named_tags(vault: Vault, view: View, exchange_id: bytes) -> tuple[bytes, ...]:

@@ -1,19 +1,23 @@
 """Validates the query of an exchange request, in the same way at the consumer and the provider."""
 
-from contracts.access_modes import named_subjects
-from contracts.catalogue import Dataset, Query, QueryRefused, parse_query, source_fields
+from common.identifiers import NumberFormat
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import Condition, Dataset, Query, QueryRefused, parse_query, source_fields
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
+from contracts.resident_number import get_patterns, get_resident_number
+from contracts.state import View
 
 
-def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> Query:
+def parse_request_query(
+    view: View, request: ExchangeRequest, grant: Grant, dataset: Dataset
+) -> Query:
     """Parse and validate the query of a request.
 
     A query may filter only by granted fields and the subject field, because a filter on any other
     field would reveal its values. A query without conditions must request all rows explicitly, so
     that a whole dataset is never fetched by accident. For a dataset without a subject field, an
-    empty `where` is explicit enough. A blank identifier names nobody, and would let a lookup select
-    every row in which a subject field is empty.
+    empty `where` is explicit enough.
 
     Raises:
         QueryRefused: The query is invalid, or the request lists a field twice.
@@ -23,11 +27,11 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
     if len(set(request.fields)) < len(request.fields):
         raise QueryRefused("the request lists a field twice")
     filterable_names = {*grant.request.fields, dataset.subject_field}
-    fields = source_fields(dataset)
+    fields = source_fields(dataset, get_patterns(view))
     filterable = [field for field in fields if field.name in filterable_names]
     query = parse_query(request.query, filterable, published=fields)
-    if not all(identifier.strip() for identifier in named_subjects(query)):
-        raise QueryRefused("an identifier is blank: name each person whose rows you need")
+    for condition in naming_conditions(query):
+        _check_identifiers(view, condition)
     requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
     if not query.conditions and not requests_all:
         raise QueryRefused(
@@ -35,3 +39,22 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
             '{"all": true} for the whole dataset'
         )
     return query
+
+
+def _check_identifiers(view: View, condition: Condition) -> None:
+    field = condition.field
+    # A blank identifier would select every row in which the field is empty.
+    if not all(value.strip() for value in condition.operands):
+        raise QueryRefused("an identifier is blank: name each person whose rows you need")
+    if field.subject_kind != "resident":
+        return
+    # A malformed number would match no row, and the receipt would certify that she is absent.
+    for position, value in enumerate(condition.operands, start=1):
+        if not NumberFormat(field.patterns).is_official(value):
+            number = get_resident_number(view)
+            assert number is not None, "the ledger accepts no resident field without it"
+            which = f"value {position}" if condition.operator == "in" else "the value"
+            raise QueryRefused(
+                f"{field.name}: {which} is not a valid resident number ({number.title}); write "
+                f"it in the format {' or '.join(number.patterns)}"
+            )

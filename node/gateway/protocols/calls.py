@@ -8,7 +8,7 @@ from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, encode_call
 from node.gateway.protocols import rest, soap
 from node.gateway.protocols.headers import check_request_headers, select_request_headers
-from node.gateway.protocols.identifiers import read_named_identifiers
+from node.gateway.protocols.identifiers import get_subject_field, read_named_identifiers
 from node.gateway.protocols.json import InvalidJson
 from node.gateway.protocols.messages import HttpRequest, OperationMatch, ParsedRequest, invalid_call
 from node.gateway.protocols.urls import check_base_url
@@ -18,11 +18,16 @@ _NAMES_MAX = 10
 """Maximum number of undeclared parameters that a refusal lists."""
 
 
-def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
+def parse_request(
+    dataset: Dataset, request: HttpRequest, patterns: tuple[str, ...]
+) -> ParsedRequest:
     """Match a request to an operation of a service, and find the persons whom it names.
 
     Parsing the resulting call again gives the same call. The time grows with the body, so parse a
     large one in a thread.
+
+    Args:
+        patterns: Those of the resident number.
 
     Raises:
         CallRefused: `unknown-operation`, or `invalid-call` if the service could read another
@@ -47,7 +52,9 @@ def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
     subjects = {
         identifier
         for source, value in values
-        for identifier in read_named_identifiers(dataset, source, value)
+        for identifier in read_named_identifiers(
+            get_subject_field(dataset, patterns), source, value
+        )
     }
     call = Call(
         operation=operation.name,

@@ -2,7 +2,8 @@
 
 import re
 
-from contracts.catalogue import Dataset, normalize_identifier
+from common.identifiers import NumberFormat, identify
+from contracts.catalogue import Dataset, SourceField, get_subject_fields
 from node.gateway.protocols.json import Number
 from node.gateway.protocols.messages import CallRefused, invalid_call
 
@@ -25,8 +26,18 @@ _HYPERLINK = re.compile(
 """A link to a person's resource, as in Django REST framework's hyperlinked relations."""
 
 
-def read_named_identifiers(dataset: Dataset, source: str, value: object) -> list[str]:
-    """Return the normalized identifiers in a value of a request.
+def get_subject_field(dataset: Dataset, patterns: tuple[str, ...]) -> SourceField:
+    """Return the only subject field of a service that has locators.
+
+    Args:
+        patterns: Those of the resident number.
+    """
+    (field,) = get_subject_fields(dataset, patterns).values()
+    return field
+
+
+def read_named_identifiers(field: SourceField, source: str, value: object) -> list[str]:
+    """Return the identifiers to tag for a value of a request.
 
     Patterns and expressions are not evaluated, so the persons whom they match are not found.
 
@@ -46,21 +57,25 @@ def read_named_identifiers(dataset: Dataset, source: str, value: object) -> list
             value = value.removeprefix(f"{source}=")
         tokens = value.split(",")
         values = list(tokens) if all(map(_FHIR_TOKEN.fullmatch, tokens)) else [value]
-    identifiers = [read_identifier(dataset, each) for each in values]
-    if any(map(_UNUSUAL_NUMBER.fullmatch, identifiers)):
-        raise _ambiguous_number(source)
-    return [each for each in identifiers if 0 < len(each) <= _LENGTH_MAX]
+    numbers = [read_number(each) for each in values]
+    for number in numbers:
+        # An official number can look like one with an exponent, such as Finland's 010124E1234.
+        if _UNUSUAL_NUMBER.fullmatch(number) and not NumberFormat(field.patterns).is_official(
+            number
+        ):
+            raise _ambiguous_number(source)
+    return [identify(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX]
 
 
-def read_identifier(dataset: Dataset, value: object) -> str:
-    """Normalize printable text, an integer or a FHIR Identifier. Return "" for anything else."""
+def read_number(value: object) -> str:
+    """Return the number in printable text, an integer or a FHIR Identifier, or else ""."""
     if isinstance(value, dict) and _is_fhir_identifier(value):
         value = value.get("value")
     if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
         value = value.text
     if not isinstance(value, str) or not value.strip() or not value.strip().isprintable():
         return ""
-    return normalize_identifier(_unwrap(value), dataset.normalization)
+    return _unwrap(value.strip())
 
 
 def _ambiguous_number(source: str) -> CallRefused:

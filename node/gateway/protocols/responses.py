@@ -6,10 +6,11 @@ is still counted in everybody's access log.
 
 from collections.abc import Iterator
 
+from common.identifiers import identify
 from contracts.catalogue import Dataset
 from contracts.services import Operation
 from node.gateway.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
-from node.gateway.protocols.identifiers import read_identifier
+from node.gateway.protocols.identifiers import get_subject_field, read_number
 from node.gateway.protocols.json import InvalidJson, find_values
 from node.gateway.protocols.multipart import InvalidMultipart, parse_first_part
 from node.gateway.protocols.xml import InvalidXml, XmlDocument
@@ -29,12 +30,14 @@ def find_subjects(
     content_type: str,
     body: Iterator[bytes],
     *,
+    patterns: tuple[str, ...],
     parse_bytes_max: int,
 ) -> tuple[set[str], Iterator[bytes]]:
-    """Return the normalized identifiers in a response of any status, and its whole body again.
+    """Return the identifiers to tag for a response of any status, and its whole body again.
 
     Args:
         body: Without any content coding.
+        patterns: Those of the resident number.
         parse_bytes_max: Larger documents are not read. Attachments do not count.
     """
     media_type = get_media_type(content_type)
@@ -52,8 +55,11 @@ def find_subjects(
             values += _find_in_json(start, content_type, expressions["json"])
         if "xml" in expressions:
             values += _find_in_xml(start, content_type, expressions["xml"])
-    identifiers = (read_identifier(dataset, value) for value in values)
-    return {each for each in identifiers if each and not each.endswith(_SENTENCE_ENDS)}, body
+    field = get_subject_field(dataset, patterns)
+    numbers = [
+        each for each in map(read_number, values) if each and not each.endswith(_SENTENCE_ENDS)
+    ]
+    return {identify(field, each) for each in numbers}, body
 
 
 def _find_in_json(data: bytes, content_type: str, expressions: list[str]) -> list[object]:

@@ -8,10 +8,13 @@ from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import CallRefused, HttpRequest
 
 
-def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) -> Call:
+def parse_subrequest(
+    dataset: Dataset, request: HttpRequest, patterns: tuple[str, ...], *, has_body: bool
+) -> Call:
     """Identify the operation and the data subjects of a request whose body is withheld.
 
     Args:
+        patterns: Those of the resident number.
         has_body: Whether the original request has a body.
 
     Raises:
@@ -19,7 +22,7 @@ def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) 
     """
     if dataset.service is None or dataset.service.protocol != "rest":
         raise CallRefused("not-enforceable", "only calls of a REST service can be read from a URI")
-    parsed = parse_request(dataset, request)
+    parsed = parse_request(dataset, request, patterns)
     operation = parsed.operation
     if _depends_on_body(operation):
         raise CallRefused(

@@ -12,11 +12,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
 from functools import cache
-from string import ascii_lowercase, ascii_uppercase
 
 from contracts.catalogue import (
     DECIMAL_DIGITS_MAX,
-    TRIMMED_CHARACTERS,
     Condition,
     SourceField,
     normalize_text,
@@ -212,23 +210,7 @@ def _from_string(field: SourceField, raw: str, notation: Notation | None) -> str
 
 
 def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
-    value = _normalize_text(raw) if field.normalization else raw
-    if may_be_rounded:
-        value = f"if({_is_rounded(raw)}, NULL, {value})"
-    if not field.normalization:
-        return value
-    usual = raw
-    if "trim" in field.normalization:
-        value = f"trim({value}, {quote_literal(TRIMMED_CHARACTERS)})"
-    # DuckDB's own functions would also change letters other than A to Z.
-    if "uppercase" in field.normalization:
-        usual = f"upper({raw})"
-        value = f"translate({value}, '{ascii_lowercase}', '{ascii_uppercase}')"
-    elif "lowercase" in field.normalization:
-        usual = f"lower({raw})"
-        value = f"translate({value}, '{ascii_uppercase}', '{ascii_lowercase}')"
-    value = _let("cased", value, _normalize_text("cased"))
-    return f"if(regexp_full_match({raw}, '[-/.0-9A-Za-z]+'), {usual}, {value})"
+    return f"if({_is_rounded(raw)}, NULL, {raw})" if may_be_rounded else raw
 
 
 def _normalize_text(raw: str) -> str:

@@ -22,8 +22,8 @@ from operator import eq, ge, gt, le, lt
 from typing import Any
 from uuid import UUID
 
+from common.identifiers import BLANKS
 from contracts.catalogue import (
-    TRIMMED_CHARACTERS,
     Condition,
     Query,
     QueryRefused,
@@ -51,7 +51,7 @@ ROUNDED_DIGITS = 12
 DAY = timedelta(days=1)
 """Local times less than this far apart may be the same instant in different time zones."""
 
-ASCII_WHITESPACE = "".join(filter(str.isascii, TRIMMED_CHARACTERS))
+ASCII_WHITESPACE = "".join(filter(str.isascii, BLANKS))
 """The trimmed characters that every database encoding has."""
 
 NUMBER_PATTERN = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"

@@ -54,7 +54,7 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
     if condition.field.type == "text" and declared == "VARCHAR":
         rounded = rounded if may_be_rounded else ""
         non_ascii = f"strlen({column}) <> length({column})"
-        if condition.field.normalization:
+        if condition.field.patterns:
             return _identifier_clause(column, operands, f"{non_ascii}{rounded}")
         variants, is_complete = unicode_variants(operands)
         clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"

@@ -176,7 +176,7 @@ class Probe:
         """Yield the fields by whose declared filter the API does not find the first test record."""
         reader = self._reader
         # Without subject fields, the queries are no lookups, so their filters are sent.
-        fields = [field._replace(is_subject=False) for field in fields]
+        fields = [field._replace(subject_kind=None) for field in fields]
         for query in self.list_queries(fields)[:1]:
             page = next(self._read_pages(query, timeout_s))
             for row, field in product(islice(reader.select(page, page.sent), 1), fields):
@@ -341,5 +341,5 @@ def _list_spellings(field: SourceField, identifier: Value) -> Iterator[tuple[str
         spellings["leading zeros"] = identifier[1:] if identifier[0] == "0" else f"0{identifier}"
     for difference, spelling in spellings.items():
         value = to_value(field, spelling)
-        if field.to_identifier(value) != field.to_identifier(identifier):
+        if value != identifier:
             yield difference, value

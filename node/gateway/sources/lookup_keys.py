@@ -13,7 +13,7 @@ import re
 import zlib
 from collections.abc import Sequence
 
-from contracts.catalogue import TRIMMED_CHARACTERS
+from common.identifiers import BLANKS
 from node.gateway.sources.coercion import ASCII_WHITESPACE, fold_identifiers
 
 KEY_NAME = "concordat_key"
@@ -27,7 +27,7 @@ def compute_keys(dialect: str, identifiers: Sequence[str]) -> tuple[str | int, .
     """Return every key that a stored spelling of these normalized identifiers can have."""
     folded = fold_identifiers(identifiers) if any(map(str.isascii, identifiers)) else ()
     if dialect == "sqlite":
-        trimmed = [text.rstrip(TRIMMED_CHARACTERS) for text in identifiers]
+        trimmed = [text.rstrip(BLANKS) for text in identifiers]
         final_digits = [text.removeprefix(text.rstrip("0123456789")) for text in trimmed]
         return (*folded, *final_digits, "")
     keys = [*folded, *(re.sub("[^0-9]", "", text) for text in identifiers)]
@@ -85,7 +85,7 @@ def _build_sqlite_key(column: str) -> str:
     stripped = column
     for character in ASCII_WHITESPACE:
         stripped = f"replace({stripped}, char({ord(character)}), '')"
-    codes = ", ".join(str(ord(character)) for character in TRIMMED_CHARACTERS)
+    codes = ", ".join(str(ord(character)) for character in BLANKS)
     trimmed = f"rtrim({column}, char({codes}))"
     return (
         f"CASE WHEN typeof({column}) IN ('real', 'blob') OR instr({column}, char(0)) THEN ''"

@@ -109,7 +109,7 @@ def push_down(
             "boolean",
         ):
             is_untyped = (dialect, kind) == ("sqlite", "other")  # an ordinary index is of no use
-            if condition.field.normalization or (is_untyped and condition.field.is_subject):
+            if is_untyped and condition.field.is_subject:
                 return _identifier_predicate(dialect, column, kind, values)
             return _text_predicate(dialect, column, kind, values, charset)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
-from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant
 from contracts.periods import (
     GrantPeriod,
@@ -198,8 +197,7 @@ class AccessHistory:
                 found.unopened.add(grant_id)
                 continue
             for identifier in query.identifiers:
-                normalized = normalize_identifier(identifier, grant.normalization)
-                tag = subject_tag(key, grant_id, normalized)
+                tag = subject_tag(key, grant_id, identifier)
                 if not query.unindexed_only:
                     for indexed in iter_indexed_accesses(index, grant_id + tag):
                         found.accesses.append(FoundAccess(grant_id, identifier, *indexed))

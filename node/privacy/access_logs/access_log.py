@@ -30,7 +30,6 @@ from contracts.catalogue import (
     FieldType,
     Query,
     SourceField,
-    normalize_identifier,
 )
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
@@ -96,6 +95,7 @@ DESCRIPTION = Description(
         ),
     ),
     subject_field="person",
+    subject_kinds=(("person", "resident"),),
     translations=(("zh-Hans", "个人信息访问记录"),),
     description_translations=(
         ("zh-Hans", "记录谁在本部门使用过个人信息。仅向已登录的本人或其代理人提供。"),
@@ -277,7 +277,7 @@ class AccessLogService:
             grant = get_grant(view, entry.grant_id)
             if grant is None or not is_disclosed(grant, now_ms):
                 continue
-            if _names_person(view, grant, entry, identifiers):
+            if _names_person(view, entry, identifiers):
                 details[-1] = AccessDetails(
                     entry.case, entry.actor != entry.app, entry.failed is not None
                 )
@@ -352,8 +352,7 @@ class AccessLogService:
                     if key is None:
                         continue
                     for identifier, proofs in zip(identifiers, accesses, strict=True):
-                        normalized = normalize_identifier(identifier, grant.normalization)
-                        proof = prove_subject_accesses(get, key, grant_id, epoch, normalized, tree)
+                        proof = prove_subject_accesses(get, key, grant_id, epoch, identifier, tree)
                         proofs.append(proof)
                 terms = read_terms(get, chain(*accesses))
         except (RpcError, Unavailable) as error:
@@ -402,13 +401,12 @@ class AccessLogService:
                 each.access
                 for grant_id, accesses in lists
                 for each in accesses[-count:]
-                if self._is_named(ledger.get, grant_id, each.access, log.identifiers, tags)
+                if self._is_named(ledger.get, each.access, log.identifiers, tags)
             )
 
     def _is_named(
         self,
         ledger: Get,
-        grant_id: bytes,
         access: bytes,
         identifiers: Sequence[str],
         tags: set[bytes],
@@ -422,14 +420,13 @@ class AccessLogService:
             return False  # the consumer's node knows nothing about it
         entry = self._vault.entries.get(receipt.exchange_id)
         if isinstance(entry, ProviderEntry):
-            return _names_person(self._node.view(), self._get_grant(grant_id), entry, identifiers)
+            return _names_person(self._node.view(), entry, identifiers)
         copy = self._vault.exchange_tags.get(receipt.exchange_id)
         return copy is not None and not tags.isdisjoint(copy.named or ())
 
 
-def _names_person(view: View, grant: Grant, entry: Entry, identifiers: Iterable[str]) -> bool:
-    normalized = (normalize_identifier(each, grant.normalization) for each in identifiers)
-    return not queried_subjects(view, entry).isdisjoint(normalized)
+def _names_person(view: View, entry: Entry, identifiers: Iterable[str]) -> bool:
+    return not queried_subjects(view, entry).isdisjoint(identifiers)
 
 
 class _SingleAccessLogSource(Source):

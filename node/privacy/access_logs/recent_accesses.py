@@ -12,7 +12,6 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
-from contracts.catalogue import normalize_identifier
 from contracts.grants import Grant, serves_my_data
 from contracts.periods import GrantPeriod, Period, get_period
 from contracts.subjects import subject_tag
@@ -143,7 +142,7 @@ class RecentAccessFinder:
         if cursor.local_position <= (first_line, 0):
             return
         lines = range(first_line, grant.receipts.count)
-        identifiers = {normalize_identifier(x, grant.normalization) for x in self._identifiers}
+        identifiers = set(self._identifiers)
         for epoch in used.epochs:
             state = grant.get_tag_epoch(epoch)
             if state is None:

@@ -6,7 +6,6 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from contracts.catalogue import normalize_identifier
 from contracts.consents import Consent, get_consent, get_deregistered_ms
 from contracts.consortium import may_act_for
 from contracts.grants import Grant, get_grant
@@ -272,7 +271,7 @@ def _rank(state: Consent) -> tuple[int, bool, bytes]:
 
 def index_by_grant(grant: Grant, identifier: str) -> str:
     """Return the index value under which a provider finds a person's consents to a grant."""
-    return f"{grant.grant_id.hex()} {normalize_identifier(identifier, grant.normalization)}"
+    return f"{grant.grant_id.hex()} {identifier}"
 
 
 def index_by_person(identifier: str) -> str:

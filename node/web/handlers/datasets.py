@@ -6,6 +6,7 @@ import msgspec
 
 from contracts import catalogue
 from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
+from contracts.resident_number import get_patterns
 from contracts.services import Operation, Service
 from ledger.codec import encode
 from ledger.translations import to_translations
@@ -86,19 +87,9 @@ async def change_dataset(
         raise Problem(
             "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"
         )
-    current = catalogue.get_dataset(department.node.view(), department.name, name)
-    offer = keep_unpadding(offer, current)
     return await _write_dataset(
         department, token, options, "dataset.change", offer, skip_source_check
     )
-
-
-def keep_unpadding(offer: DatasetBody, current: catalogue.Dataset | None) -> DatasetBody:
-    """Return the offer as it is recorded: identifiers that were integers ignore leading zeros."""
-    has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
-    if current is not None and has_text_subject and "unpad" in current.tag_normalization:
-        return offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
-    return offer
 
 
 async def _examine_source(
@@ -113,8 +104,9 @@ async def _examine_source(
     if description.service is not None:
         return SourceCheck(warnings=await _service_warnings(department, name, description.service))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
-    published = catalogue.source_fields(current) if current else ()
-    fields = catalogue.source_fields(description)
+    patterns = get_patterns(department.node.view())
+    published = catalogue.source_fields(current, patterns) if current else ()
+    fields = catalogue.source_fields(description, patterns)
     return await sources.run_in_thread(examine_source, source, fields, published)
 
 
@@ -178,7 +170,7 @@ async def _write_dataset(
             for field in offer.fields
         ),
         subject_field=offer.subject_field,
-        normalization=tuple(sorted(set(offer.normalization))),
+        subject_kinds=tuple(sorted(offer.subject_kinds.items())),
         change_field=offer.change_field,
         service=service,
         translations=to_translations(offer.translations),

@@ -186,7 +186,7 @@ def _dry_run(
     offered = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
     if refusal is None and offered is not None:
         refusal = find_query_refusal(
-            grant_state.request, parse_request_query(request, grant_state, offered)
+            grant_state.request, parse_request_query(view, request, grant_state, offered)
         )
     if refusal is None:
         return DryRunResult(allowed=True)

@@ -45,7 +45,7 @@ def dataset_view(dataset: Dataset) -> DatasetView:
         fields=[{"name": name, "type": kind} for name, kind in dataset.fields],
         subject_field=dataset.subject_field,
         about=dict(dataset.about),
-        normalization=list(dataset.normalization),
+        subject_kinds=dict(dataset.subject_kinds),
         change_field=dataset.change_field,
         service=service_view(dataset.service),
         classification=dataset.offer.classification,

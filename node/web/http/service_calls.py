@@ -14,6 +14,7 @@ from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
+from contracts.resident_number import get_patterns
 from contracts.vocabularies import TermName
 from node.gateway.exchange.consumer.client import CallRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
@@ -73,14 +74,17 @@ async def read_request(request: Request, path: str) -> HttpRequest:
     return HttpRequest(request.method, path, query, headers, await request.body(), base_url)
 
 
-async def parse_call(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
+async def parse_call(
+    department: DepartmentContext, dataset: Dataset, request: HttpRequest
+) -> ParsedRequest:
     """Match a request to an operation. Raises Problem if it must not reach the service."""
     assert dataset.service is not None
+    patterns = get_patterns(department.node.executed_view())
     try:
         request = remove_base_path(dataset.service, request)
         if len(request.body) <= INLINE_PARSE_BYTES_MAX:
-            return parse_request(dataset, request)
-        return await asyncio.to_thread(parse_request, dataset, request)
+            return parse_request(dataset, request, patterns)
+        return await asyncio.to_thread(parse_request, dataset, request, patterns)
     except CallRefused as error:
         raise refusal_problem(ExchangeRefused(error.code, error.detail)) from None
 

@@ -118,7 +118,11 @@ def make_nodes(folder: Path) -> None:
 def exchange_dataset(cluster: Cluster, name: str) -> str:
     """Publish a health dataset, read it as housing, and return the grant id."""
     health, housing = cluster["health"].client("steward"), cluster["housing"]
-    described = {"classification": DATASETS[name], "subject_field": "id_number"}
+    described = {
+        "classification": DATASETS[name],
+        "subject_field": "id_number",
+        "subject_kinds": {"id_number": "resident"},
+    }
     health.post("/v1/datasets", offer(name) | described | {"retention_ms": VALIDITY_DAYS * DAY_MS})
     now_ms = time.time_ns() // 1_000_000
     request = {

@@ -508,7 +508,10 @@ WANTED = ("provider", "dataset", "fields", "purpose", "description", "legal_basi
 def create_grant(cluster: Cluster, name: str, **changes: object) -> str:
     """Publish a health dataset and grant it to housing. `changes` override the request's fields."""
     node = cluster["health"]
-    published = offer(name) | {"subject_field": "id_number"}
+    published = offer(name) | {
+        "subject_field": "id_number",
+        "subject_kinds": {"id_number": "resident"},
+    }
     assert call_api(node, "POST", "/v1/datasets", json=published).status_code == 201
     year_ms = 365 * 86_400_000
     wanted = {

@@ -150,7 +150,12 @@ def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> s
     headers = {"Idempotency-Key": name}
     provider_steward.post(
         "/v1/datasets",
-        described | {"fields": fields, "subject_field": "id_number"},
+        described
+        | {
+            "fields": fields,
+            "subject_field": "id_number",
+            "subject_kinds": {"id_number": "resident"},
+        },
         headers=headers,
     )
     now_ms = time.time_ns() // 1_000_000

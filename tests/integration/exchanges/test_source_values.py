@@ -109,6 +109,7 @@ class PublishingConsortium:
             "name": name,
             "title": name,
             "subject_field": "person",
+            "subject_kinds": {"person": "resident"},
             "sharing": "conditional",
             "classification": "personal",
             "fields": [{"name": key, "type": kind, "meaning": key} for key, kind in types.items()],

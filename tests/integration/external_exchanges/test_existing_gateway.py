@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import id_tokens
 from support.bulk_pair import BulkPair
+from support.identifiers import resident
 from support.ledger_checks import recount_all
 from support.node_pair import Pair, create_grant, run
 from support.pair_servers import serve_node
@@ -74,6 +75,7 @@ async def grant_service(pair: Pair) -> bytes:
         description="An existing API.",
         fields=tuple(fields),
         subject_field="id_number",
+        subject_kinds=resident("id_number"),
         service=Service("rest", bytes(32), OPERATIONS),
     )
     offer = DatasetOffer("people", "personal", "conditional", True, delivery="external")

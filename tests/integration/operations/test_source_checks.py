@@ -74,6 +74,7 @@ def offer(name: str, **changes: Any) -> dict[str, Any]:
         "title": name,
         "fields": [{"name": "code", "type": "text", "meaning": "code"}],
         "subject_field": "code",
+        "subject_kinds": {"code": "resident"},
         "classification": "personal",
         "sharing": "conditional",
     } | changes

@@ -26,6 +26,7 @@ OFFER = {
     "title": "Tenants",
     "fields": [{"name": name, "type": "text", "meaning": name} for name in ("person", "flat")],
     "subject_field": "person",
+    "subject_kinds": {"person": "resident"},
     "normalization": ["trim", "uppercase"],
     "classification": "personal",
     "sharing": "conditional",

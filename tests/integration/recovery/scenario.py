@@ -134,6 +134,7 @@ class Scenario:
             "title": "Residents",
             "fields": [{"name": x, "type": "text", "meaning": x} for x in ("id_number", "name")],
             "subject_field": "id_number",
+            "subject_kinds": {"id_number": "resident"},
             "classification": "personal",
             "sharing": "conditional",
         }

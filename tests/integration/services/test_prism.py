@@ -93,6 +93,7 @@ def build_dataset(name: str, proposal: ServiceProposal) -> dict[str, Any]:
             for field in description.fields
         ],
         "subject_field": description.subject_field,
+        "subject_kinds": {description.subject_field: "resident"},
         "service": to_jsonable(description.service),
         "classification": "personal" if description.subject_field else "internal",
         "sharing": "conditional",

@@ -3,6 +3,7 @@
 from functools import cache
 
 from support.factories import START_MS
+from support.identifiers import resident
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
@@ -30,6 +31,7 @@ def build_record(
         description="",
         fields=(Field("id_number", "text", "the number"), Field("name", "text", "the name")),
         subject_field="id_number",
+        subject_kinds=resident("id_number"),
     )
     record = consortium(nodes, voters).record(
         department,

@@ -26,6 +26,7 @@ from hashlib import sha256
 from typing import Any
 
 from support.factories import START_MS, InMemoryConsortium, sign_in_issuer
+from support.identifiers import resident
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.consents import NO_CONSENTS, ConsentGive, ConsentSet, ConsentWithdraw
@@ -114,7 +115,9 @@ def setup_records() -> tuple[list[list[tuple[str, bytes]]], list[tuple[bytes, by
         return record_id
 
     for name, subject_field in (("places", None), ("people", "name")):
-        description = Description(name, "", (Field("name", "text", "the name"),), subject_field)
+        description = Description(
+            name, "", (Field("name", "text", "the name"),), subject_field, resident(subject_field)
+        )
         offer = DatasetOffer(name, "internal", "conditional", True, (APPROVER,))
         add(0, PROVIDER, "dataset.publish", offer, document=encode(description))
     proposal = Propose(AddIssuer(APPROVER, sign_in_issuer()), "a portal")

@@ -6,6 +6,7 @@ from typing import cast
 import msgspec
 import pytest
 from support.factories import InMemoryConsortium
+from support.identifiers import resident
 
 from consensus import Role
 from consensus.messages import Append
@@ -28,6 +29,7 @@ TABLE = encode(
         description="",
         fields=(Field("id_number", "text", "the number"),),
         subject_field="id_number",
+        subject_kinds=resident("id_number"),
     )
 )
 

@@ -200,7 +200,9 @@ def start_with_grant(cluster: Cluster) -> str:
     cluster.start()
     fields = [{"name": name, "type": "text", "meaning": name} for name in ("id_number", "name")]
     provider.client("steward").post(
-        "/v1/datasets", offer("people") | {"fields": fields, "subject_field": "id_number"}
+        "/v1/datasets",
+        offer("people")
+        | {"fields": fields, "subject_field": "id_number", "subject_kinds": {"id_number": "local"}},
     )
     now_ms = time.time_ns() // 1_000_000
     wanted = {

@@ -62,7 +62,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.start()
         for name, classification in OFFERS.items():
             offer = {"name": name, "title": name, "fields": FIELDS, "sharing": "conditional"}
-            offer |= {"subject_field": "number"}
+            offer |= {"subject_field": "number", "subject_kinds": {"number": "local"}}
             made[PROVIDER].client("steward").post(
                 "/v1/datasets", offer | {"classification": classification}
             )

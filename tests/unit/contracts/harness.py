@@ -16,6 +16,7 @@ from typing import Any, Self
 
 import msgspec
 from support.factories import START_MS, InMemoryConsortium
+from support.identifiers import resident
 from support.lines import summarize
 
 from contracts.catalogue import DatasetOffer, Description, Field
@@ -252,7 +253,11 @@ def description(
 ) -> bytes:
     """Encode a dataset description. `types` maps field names to types other than text."""
     fields = tuple(Field(name, types.get(name, "text"), f"the {name}") for name in names)
-    return encode(Description("Residents", "Everyone who lives in the city.", fields, subject))
+    return encode(
+        Description(
+            "Residents", "Everyone who lives in the city.", fields, subject, resident(subject)
+        )
+    )
 
 
 def offer(

@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+from support.identifiers import resident
 
 from contracts.catalogue import Description, Field
 from contracts.services import Operation, Service, SubjectLocator
@@ -33,7 +34,9 @@ def prepare_write(scenario: Scenario, *, receipts: int = 3, **changes: Any) -> W
     """Append a service, a grant for all but `cancel`, and receipts. Return a request's body."""
     fields = tuple(Field(each.name, "operation", each.name) for each in OPERATIONS)
     service = Service("rest", fake_id("description"), OPERATIONS)
-    document = encode(Description("Hotel", "Bookings.", fields, "person", service=service))
+    document = encode(
+        Description("Hotel", "Bookings.", fields, "person", resident("person"), service=service)
+    )
     scenario.accept(scenario.sign(PROVIDER, "dataset.publish", offer("hotel"), document=document))
     grant_id = scenario.add_grant(dataset="hotel", fields=("book", "list", "move"), modes=("call",))
     if receipts:

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 from msgspec.structs import replace
+from support.identifiers import resident
 from support.provider_pipeline import MARRIAGES
 
 from contracts.access_modes import TABLE_MODES, classify_query, find_query_refusal, named_subjects
@@ -20,6 +21,7 @@ NUMBERED = Description(
     "",
     (Field("person", "integer", ""), Field("spouse", "integer", "", about="spouse")),
     "person",
+    resident("person"),
 )
 
 

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from support.identifiers import resident
 
 from contracts.catalogue import Description, Field, get_dataset
 from contracts.consents import ConsentSet, ConsentTerms, find_consent_refusal, get_consent
@@ -54,7 +55,7 @@ def test_consent_grant_allows_no_way_around_consent(
 def test_partial_approval_cannot_filter_on_another_person() -> None:
     scenario = Scenario()
     fields = (Field("person", "text", ""), Field("spouse", "text", "", about="spouse"))
-    document = encode(Description("Marriages", "", fields, "person"))
+    document = encode(Description("Marriages", "", fields, "person", resident("person", "spouse")))
     scenario.accept(scenario.sign(PROVIDER, "dataset.publish", offer("wed"), document=document))
     grant_id = scenario.add_request(dataset="wed", fields=("person",), legal_basis=CONSENT)
     approval = scenario.approve_part(PROVIDER, grant_id, row_filter=BY_SPOUSE)

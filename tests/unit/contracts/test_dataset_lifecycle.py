@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from support.identifiers import resident
 
 from contracts.access_modes import named_subjects
 from contracts.catalogue import (
@@ -102,7 +103,9 @@ def describe_log_as_service() -> bytes:
     operations = tuple(Operation(name, "read", "GET", f"/{name}") for name in LOG_FIELDS)
     fields = tuple(Field(name, "operation", name) for name in LOG_FIELDS)
     service = Service("rest", bytes(32), operations)
-    return encode(Description("Doors", "Door readers", fields, "person", service=service))
+    return encode(
+        Description("Doors", "Door readers", fields, "person", resident("person"), service=service)
+    )
 
 
 @pytest.mark.parametrize(

@@ -530,7 +530,8 @@ class Consumer:
         """Resolve and validate a query once. This also keeps malformed queries off the ledger."""
         grant = self.get_grant(data_request.grant_id)
         terms = grant.request
-        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
+        view = self._node.executed_view()
+        dataset = get_dataset(view, terms.provider, terms.dataset)
         assert dataset is not None, "the dataset of a grant exists"
         try:
             fields, query = data_request.fields or terms.fields, encode_query(data_request.query)
@@ -539,7 +540,7 @@ class Consumer:
                 id_token=data_request.id_token,
                 access_log_period=data_request.access_log_period,
             )
-            return template, grant, dataset, parse_request_query(template, grant, dataset)
+            return template, grant, dataset, parse_request_query(view, template, grant, dataset)
         except QueryRefused as error:
             raise ExchangeRefused("query-refused", str(error)) from None
 

@@ -30,6 +30,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from contracts.catalogue import get_dataset
 from contracts.exchanges import (
     LINES_MAX,
     TOTAL_MAX,
@@ -63,7 +64,12 @@ from node.gateway.exchange.batcher import (
 )
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk_journal import BulkJournal
-from node.gateway.exchange.external_receipts import ExternalAccess, ReceiptPreparer, resolve_access
+from node.gateway.exchange.external_receipts import (
+    ExternalAccess,
+    ReceiptPreparer,
+    convert_subjects,
+    resolve_access,
+)
 from node.gateway.exchange.receipt_lookup import read_items
 from node.gateway.exchange.vault import Vault
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
@@ -571,11 +577,14 @@ class ReceiptImporter(BulkImporter):
         pending = {entry.position: entry for entry in entries}
         try:
             grant, dataset = self._preparer.get_usable_grant(grant_id)
+            view = self._node.executed_view()
             accesses: list[ExternalAccess] = []
             for entry in entries:
                 assert entry.report is not None, "a provider's stream has no acknowledgements"
                 try:
-                    accesses.append(resolve_access(grant, dataset, entry.report, entry.exchange_id))
+                    accesses.append(
+                        resolve_access(view, grant, dataset, entry.report, entry.exchange_id)
+                    )
                 except ExchangeRefused as error:
                     result.refuse(entry.position, error.code, error.detail)
                     del pending[entry.position]
@@ -593,7 +602,18 @@ class ReceiptImporter(BulkImporter):
     def _matches_recorded(self, entry: StreamEntry) -> bool:
         assert entry.report is not None, "a provider's stream has no acknowledgements"
         stored = self._vault.entries.get(entry.exchange_id)
-        return stored is None or stored.query == encode_external_exchange(entry.report)
+        if stored is None:
+            return True
+        view = self._node.executed_view()
+        grant = get_grant(view, stored.grant_id)
+        assert grant is not None, "the grant of an exchange exists"
+        dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+        assert dataset is not None, "datasets are never deleted"
+        try:
+            report = convert_subjects(view, dataset, entry.report)
+        except ExchangeRefused:
+            return False
+        return stored.query == encode_external_exchange(report)
 
 
 class AcknowledgementImporter(BulkImporter):

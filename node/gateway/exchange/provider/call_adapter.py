@@ -28,6 +28,7 @@ class CallAdapter(Adapter):
     """Calls the service, and spools the head of its response and then the body. A call is one row.
 
     Args:
+        patterns: Those of the resident number.
         rewriter: Translates links, or None if they stay as they are.
         stopping: Interrupts a response of more than one chunk when the node stops.
 
@@ -43,6 +44,7 @@ class CallAdapter(Adapter):
         request: ExchangeRequest,
         parsed: ParsedRequest,
         dataset: Dataset,
+        patterns: tuple[str, ...],
         traceparent: str,
         rewriter: UrlRewriter | None,
         limits: LimitsSection,
@@ -57,6 +59,7 @@ class CallAdapter(Adapter):
         self.may_have_arrived = False
         self._source = source
         self._dataset = dataset
+        self._patterns = patterns
         self._dropped_headers = set(source.list_replaced_headers(parsed.call))
         self._rewriter = rewriter
         self._limits = limits
@@ -128,6 +131,7 @@ class CallAdapter(Adapter):
             operation,
             head.content_type,
             self._enforce_deadline(_translate_errors(response.body)),
+            patterns=self._patterns,
             parse_bytes_max=self._limits.result_bytes_max,
         )
         self.subjects = dict.fromkeys(self.named | found, frozenset([operation.name]))

@@ -13,6 +13,7 @@ from urllib.parse import unquote_plus
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
+from contracts.resident_number import get_patterns
 from contracts.services import Call, parse_call
 from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
@@ -88,12 +89,13 @@ class CallReceiver:
         if fetched_bytes and not self._body_quota.acquire(owner, fetched_bytes):
             raise RpcError("source-overloaded", "too many large request bodies are in progress")
         try:
+            patterns = get_patterns(self._node.executed_view())
             with source.lease():
                 if fetched_bytes:
                     body = await self._fetch_body(sender, request, fetched_bytes)
-                    parsed = await in_thread(_parse_and_verify, dataset, call, body)
+                    parsed = await in_thread(_parse_and_verify, dataset, call, body, patterns)
                 else:
-                    parsed = _parse_and_verify(dataset, call, envelope.body)
+                    parsed = _parse_and_verify(dataset, call, envelope.body, patterns)
                 _check_xroad_client(parsed, source, request.consumer)
                 _check_preconditions(parsed, source)
                 _check_fixed_parameters(parsed, source)
@@ -102,6 +104,7 @@ class CallReceiver:
                     request=request,
                     parsed=parsed,
                     dataset=dataset,
+                    patterns=patterns,
                     traceparent=envelope.traceparent,
                     rewriter=self._build_rewriter(dataset, source, request.consumer, call),
                     limits=limits,
@@ -197,7 +200,9 @@ def _check_fixed_parameters(parsed: ParsedRequest, source: ServiceSource) -> Non
             raise RpcError("invalid-call", f"the provider sets the parameter {name}; remove it")
 
 
-def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:
+def _parse_and_verify(
+    dataset: Dataset, call: Call, body: bytes, patterns: tuple[str, ...]
+) -> ParsedRequest:
     """Parse the request. Raises `RpcError` unless it is the call that the consumer signed."""
     request = HttpRequest(
         method=call.method,
@@ -208,7 +213,7 @@ def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedReques
         base_url=call.base_url,
     )
     try:
-        parsed = parse_request(dataset, request)
+        parsed = parse_request(dataset, request, patterns)
     except CallRefused as error:
         raise RpcError(error.code, error.detail) from None
     if parsed.call != call:

@@ -91,7 +91,7 @@ class ExternalAuthorizer:
         limits = grant.request.limits
         now_ms = self._node.ledger_clock.now_ms()
         self._check_terms(grant, exchange, time_ms=now_ms)
-        access = resolve_access(grant, dataset, exchange, exchange_id)
+        access = resolve_access(self._node.executed_view(), grant, dataset, exchange, exchange_id)
         amount = Counts(0, exchange.rows, exchange.size_bytes)
         charged = Counts()
         raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))

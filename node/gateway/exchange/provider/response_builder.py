@@ -310,7 +310,7 @@ class ResponseBuilder:
         if source is None and name != ACCESS_LOG_DATASET:
             raise RpcError("no-source", f"{name} has no source at this node")
         try:
-            query = parse_request_query(request, grant, dataset)
+            query = parse_request_query(self._node.executed_view(), request, grant, dataset)
             row_filter = to_query_conditions(grant.request.row_filter, dataset)
         except QueryRefused as error:
             raise RpcError("query-refused", str(error)) from None

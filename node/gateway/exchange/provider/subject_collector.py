@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
+from common.identifiers import identify
 from contracts.access_modes import named_fields
 from contracts.catalogue import Query, ReceiptMode, SourceField
 from node.gateway.sources.base import Row, SourceDataError, required_fields
@@ -58,19 +59,21 @@ class SubjectCollector:
         Raises:
             SourceDataError: A lookup returned a row without any named person.
         """
-        indexes = [
-            (index, field.to_identifier, self._accessed[field.name])
+        subject_columns = [
+            (index, field)
             for index, field in enumerate(self.columns)
             if field.name in self._accessed
         ]
         for row in rows:
-            if self.named and self.named.isdisjoint(
-                identify(row[index]) for index, identify, _ in indexes
-            ):
+            found = [
+                (identify(field, str(row[index])), self._accessed[field.name])
+                for index, field in subject_columns
+                if row[index] not in (None, "")
+            ]
+            if self.named and self.named.isdisjoint(identifier for identifier, _ in found):
                 raise SourceDataError("the source returned subjects that were not requested")
-            for index, identify, fields in indexes:
-                if row[index] not in (None, ""):
-                    self._add(identify(row[index]), fields)
+            for identifier, fields in found:
+                self._add(identifier, fields)
             yield row
 
     def narrow(self, rows: Iterable[Row], query: Query) -> Iterator[Row]:

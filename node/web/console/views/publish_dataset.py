@@ -39,7 +39,6 @@ from node.web.console.views.translation_inputs import TranslationInputs
 from node.web.handlers.datasets import (
     change_dataset,
     draft_dataset,
-    keep_unpadding,
     publish_dataset,
 )
 from node.web.handlers.grant_descriptions import get_department_title
@@ -181,7 +180,7 @@ def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | Non
         published = to_jsonable(dataset.offer) | to_jsonable(view.read_description(dataset))
     rows = list_dataset_rows(
         ctx.translator,
-        keep_unpadding(body, dataset).model_dump(mode="json"),
+        body.model_dump(mode="json"),
         published,
         department_title=partial(get_department_title, view, language=ctx.translator),
     )

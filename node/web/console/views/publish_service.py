@@ -24,7 +24,7 @@ from node.gateway.drafting.review import (
     correct_operation,
     start_review,
 )
-from node.gateway.drafting.services import DEFAULT_NORMALIZATION, ServiceProposal, propose_service
+from node.gateway.drafting.services import ServiceProposal, propose_service
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
@@ -168,7 +168,7 @@ def _build_context(
         "description": get_file_name(name, proposal.service, data),
     }
     # The steward may locate persons where the proposal has none.
-    drafted = to_jsonable(description) | {"normalization": DEFAULT_NORMALIZATION}
+    drafted = to_jsonable(description)
     return build_terms_context(ctx, name, drafted, is_edited="file" in ctx.form) | {
         "proposal": proposal,
         "reviews": _read_reviews(ctx.form, proposal),

@@ -12,9 +12,9 @@ from contracts.catalogue import (
     RETENTION_MAX_MS,
     AccessMode,
     FieldType,
-    NormalizationStep,
     Operator,
     ServiceFieldType,
+    SubjectKind,
 )
 from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
@@ -206,13 +206,13 @@ class DatasetBody(RequestModel):
     """A dataset to publish or change.
 
     Attributes:
-        normalization: Applied to identifiers in source rows, queries and sign-in tokens before they
-            are compared. It cannot be changed later. The node adds `unpad` when integer subject
-            fields are corrected to text.
+        subject_kinds: The kind of each subject field, by name: `resident` if it holds the number
+            with which people sign in, or `local` for any other, such as a patient number. There is
+            no default, and a kind cannot be changed later.
         change_field: A date, timestamp or integer field that increases whenever a row is inserted
             or updated. Exports compare it with `since`. Once declared, it cannot be changed.
         service: Null for a table. The `fields` of a service are its operations (type `operation`).
-            Its `subject_field` only names the kind of identifier.
+            Its `subject_field` only names its identifiers.
         retention_ms: How long receipts can be linked to people after the end of their retention
             period. The default is three years, and the minimum three times the setting
             `index-interval-ms`. A shorter value applies only to later periods.
@@ -224,7 +224,7 @@ class DatasetBody(RequestModel):
     description: str = Field("", max_length=2000)
     fields: list[DatasetField] = Field(min_length=1, max_length=OPERATIONS_MAX)
     subject_field: FieldName | None = None
-    normalization: list[NormalizationStep] = Field(default_factory=list, max_length=3)
+    subject_kinds: dict[FieldName, SubjectKind] = Field(default_factory=dict, max_length=256)
     change_field: FieldName | None = None
     service: ServiceInterface | None = None
     classification: Literal["public", "internal", "personal", "sensitive"]
@@ -519,7 +519,7 @@ class DatasetView(BaseModel):
     fields: list[dict[str, str]]
     subject_field: str | None
     about: dict[str, str]
-    normalization: list[NormalizationStep]
+    subject_kinds: dict[str, SubjectKind]
     change_field: str | None
     service: ServiceInterface | None
     classification: str

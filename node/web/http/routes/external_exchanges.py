@@ -16,9 +16,11 @@ from fastapi import APIRouter, Header, Request, Response
 from pydantic import BaseModel
 
 from common.error_codes import is_failure
+from common.identifiers import remove_prefix
 from contracts.catalogue import Dataset
 from contracts.external_exchanges import HexDigest, MessageId, Report, external_exchange_id
 from contracts.grants import get_grant
+from contracts.resident_number import get_patterns
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk import (
     BulkImporter,
@@ -180,11 +182,12 @@ async def check_subrequest(
     def build_exchange(dataset: Dataset) -> Report:
         path, _, query = x_original_uri.partition("?")
         original = HttpRequest(x_original_method, path, query, tuple(request.headers.items()), b"")
-        call = parse_subrequest(dataset, original, has_body=x_original_length != "0")
+        patterns = get_patterns(department.node.executed_view())
+        call = parse_subrequest(dataset, original, patterns, has_body=x_original_length != "0")
         values: dict[str, Any] = {
             "grant_id": concordat_grant,
             "case": concordat_case,
-            "subjects": call.subjects,
+            "subjects": [remove_prefix(each) for each in call.subjects],
             "fields": [call.operation],
             "application": concordat_application,
             "official": concordat_official,

@@ -35,7 +35,7 @@ async def call_by_name(request: Request, department: DepartmentDep, token: App) 
     wants_wsdl = request.method in ("GET", "HEAD") and request.url.query.lower() == "wsdl"
     if request.state.is_soap and wants_wsdl:
         return await get_wsdl(request, department, token, dataset)
-    parsed = await parse_call(dataset, await read_request(request, path))
+    parsed = await parse_call(department, dataset, await read_request(request, path))
     if "Concordat-Retry" in request.headers:
         operation = parsed.operation
         if not operation.may_resend:
@@ -66,7 +66,7 @@ async def call_by_xroad_id(request: Request, department: DepartmentDep, token: A
         request,
         token,
         found[0],
-        await parse_call(found[0], await read_request(request, path)),
+        await parse_call(department, found[0], await read_request(request, path)),
         case=claimed["X-Road-Issue"] or claimed["X-Road-Id"],
         official=claimed["X-Road-UserId"],
         headers={"X-Road-Id": request_id, "X-Road-Request-Id": request_id}

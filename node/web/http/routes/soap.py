@@ -40,7 +40,9 @@ async def call_by_xroad_header(request: Request, department: DepartmentDep, toke
     if len(offering) > 1:
         raise ambiguous_xroad_id(offering)
     dataset = (offering or services)[0]
-    return await call_service(request, token, dataset, await parse_call(dataset, received))
+    return await call_service(
+        request, token, dataset, await parse_call(department, dataset, received)
+    )
 
 
 async def get_wsdl(

@@ -177,7 +177,11 @@ class Deployment:
 
     def _publish_tables(self) -> None:
         fields = [{"name": name, "type": "text", "meaning": name} for name in ("id", "name")]
-        personal = {"classification": "personal", "subject_field": "id", "normalization": []}
+        personal = {
+            "classification": "personal",
+            "subject_field": "id",
+            "subject_kinds": {"id": "local"},
+        }
         for name in (*LOOKUP_TABLES, ARCHIVE):
             offer = {"name": name, "title": name, "fields": fields, "sharing": "conditional"}
             offer |= personal if name in LOOKUP_TABLES else {"classification": "internal"}

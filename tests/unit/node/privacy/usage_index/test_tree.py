@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.factories import START_MS, InMemoryConsortium
+from support.identifiers import resident
 from support.index_store import Store, index_batch, merge_step
 from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset, grant_request
 
@@ -476,7 +477,9 @@ def test_receipt_with_unopened_tags_is_counted_under_own_key(
 
 
 def test_externally_transported_dataset_hides_no_access(registry: Registry) -> None:
-    described = Description("Carried", "", (Field("id_number", "text", "who"),), "id_number")
+    described = Description(
+        "Carried", "", (Field("id_number", "text", "who"),), "id_number", resident("id_number")
+    )
     offer = DatasetOffer("carried", "personal", "conditional", True, delivery="external")
     published = CITY.record("health", "dataset.publish", offer, document=encode(described))
     registry.write("health", published)

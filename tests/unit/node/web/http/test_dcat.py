@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from pyshacl import validate
 from rdflib import DCAT, Graph, URIRef
+from support.identifiers import resident
 from support.service_operations import PERSONS
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field
@@ -23,13 +24,14 @@ def catalogue_entry(name: str, **terms: str) -> CatalogueEntry:
             title="Residents “all”",
             fields=(("name", "text"), ("born", "date")),
             subject_field="name",
+            subject_kinds=resident("name"),
             document=bytes(32),
             version=3,
             status="offered",
             changed_height=7,
             derivations=0,
         ),
-        Description("Residents “all”", "Who lives\nwhere", fields, "name"),
+        Description("Residents “all”", "Who lives\nwhere", fields, "name", resident("name")),
         "民政局",
         1_790_000_000_000,
     )

@@ -5,6 +5,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 from starlette.datastructures import FormData
+from support.identifiers import resident
 
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
@@ -38,6 +39,7 @@ DATASET = Dataset(
     title="Residents",
     fields=(("born", "date"), ("name", "text")),
     subject_field="name",
+    subject_kinds=resident("name"),
     document=bytes(32),
     version=1,
     status="offered",

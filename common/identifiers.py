@@ -1,0 +1,121 @@
+"""Converts between a resident number's official spelling and the spellings of other systems.
+
+Queries, tags and consents have only the official spelling (`contracts.resident_number`). Sources,
+services and identity providers may have others, and this module is the only one that accepts them.
+"""
+
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+
+from contracts.catalogue import SourceField, normalize_text, to_identifier
+from contracts.resident_number import parse_pattern
+
+BLANKS = " \t\n\r\u00a0\u3000"
+"""What is trimmed: space, tab, line breaks, no-break space and ideographic space."""
+
+UNREADABLE_PREFIX = "not-a-number:"
+"""Precedes a resident field's value that is no resident number. No field can have this name."""
+
+_CACHE_SIZE = 256
+
+
+@dataclass(frozen=True, slots=True)
+class NumberFormat:
+    """The format of the resident number, and how one system writes it.
+
+    Attributes:
+        patterns: Those of the consortium's declaration. If there are none, nothing is a number.
+        spelling: A template with a `#` for each character of the number, such as `###.###.###-##`.
+            May be empty.
+    """
+
+    patterns: tuple[str, ...]
+    spelling: str = ""
+
+    @property
+    def lengths(self) -> tuple[int, ...]:
+        """The lengths that an official number can have, in ascending order."""
+        return _list_lengths(self.patterns)
+
+    def is_official(self, text: str) -> bool:
+        """Return True if the text is a resident number in its official spelling."""
+        return bool(text) and _compile_patterns(self.patterns).fullmatch(text) is not None
+
+    def parse(self, text: str, *, pad: bool = True) -> str | None:
+        """Return the official spelling of a stored number, or None unless there is exactly one.
+
+        Args:
+            pad: Whether to restore the leading zeros that a numeric column drops.
+        """
+        text = text.strip(BLANKS)
+        if self.is_official(text):
+            return text
+        if self.spelling and (match := _compile_spelling(self.spelling).fullmatch(text)):
+            text = "".join(match.groups())
+            if self.is_official(text):
+                return text
+        if not text.isascii():  # Some other letters become ASCII when their case changes.
+            return None
+        candidates = {text.upper(), text.lower()}
+        if pad and text.isdigit() and text.strip("0"):  # Registers store 0 for "unknown".
+            candidates.update(text.zfill(length) for length in self.lengths)
+        numbers = [each for each in candidates if self.is_official(each)]
+        return numbers[0] if len(numbers) == 1 else None
+
+    def spell(self, number: str) -> str:
+        """Write a number in `spelling`, or unchanged if that is for numbers of another length."""
+        if self.spelling.count("#") != len(number):
+            return number
+        characters = iter(number)
+        return "".join(next(characters) if each == "#" else each for each in self.spelling)
+
+    def list_spellings(self, number: str) -> list[str]:
+        """Return the spellings of an official number that a lookup searches for, sorted.
+
+        `parse` converts each of them back to this number, so none can be another person's.
+        """
+        cases = {number, number.upper(), number.lower()}
+        spellings = {*cases, *map(self.spell, cases), number.lstrip("0")}
+        own = [each for each in spellings if self.parse(each) == number]
+        return sorted([*own, *(f"{each} " for each in own)])
+
+    def find_spelling_error(self) -> str | None:
+        """Describe why `spelling` fits no resident number, or return None."""
+        if not self.spelling:
+            return None
+        if self.spelling != self.spelling.strip(BLANKS):
+            return "the spelling must not start or end with a blank"
+        if self.spelling.count("#") not in self.lengths:
+            return (
+                f"the spelling {self.spelling} needs one # for each character of the resident "
+                f"number, which has {' or '.join(map(str, self.lengths))}"
+            )
+        return None
+
+
+def identify(field: SourceField, value: str) -> str:
+    """Return the identifier to tag for a subject field's value in a row, a call or a report."""
+    if field.subject_kind == "resident":
+        return NumberFormat(field.patterns).parse(value) or UNREADABLE_PREFIX + value
+    return to_identifier(field, normalize_text(value))
+
+
+def remove_prefix(identifier: str) -> str:
+    """Return the number in a result of `identify`."""
+    return identifier.split(":", 1)[-1]
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _list_lengths(patterns: tuple[str, ...]) -> tuple[int, ...]:
+    return tuple(sorted({len(parse_pattern(pattern)) for pattern in patterns}))
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _compile_patterns(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    return re.compile("|".join(patterns))
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _compile_spelling(spelling: str) -> re.Pattern[str]:
+    return re.compile("(.)".join(map(re.escape, spelling.split("#"))))
