@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
+from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
@@ -204,12 +205,14 @@ class Notations:
             compared with a value's text, without surrounding whitespace and with regard to case.
         may_be_rounded: Whether a spreadsheet may have written the strings, so that text such as
             `1.23457E+11` is an identifier that has lost digits.
+        spelling: How resident numbers are written, such as `###.###.###-##`. May be empty.
     """
 
     numbers: Notation | None = None
     dates: Notation | None = None
     null_values: frozenset[str] | Mapping[str, frozenset[str]] = frozenset()
     may_be_rounded: bool = False
+    spelling: str = ""
 
     def convert(self, field: SourceField, raw: object) -> Value:
         """Convert a source's value to the canonical value of a field. Raises CoercionError."""
@@ -241,11 +244,17 @@ class Source(ABC):
     Attributes:
         concurrency_max: The most requests that the provider sends to the source at once.
         local_file: The file of which each node has its own copy, if the source reads one.
+        notations: How the source writes its values.
     """
 
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
     local_file: LocalFile | None = None
+    notations: Notations = NO_NOTATIONS
+
+    def get_number_format(self, field: SourceField) -> NumberFormat:
+        """Return the format of a resident field's numbers, with this source's spelling."""
+        return NumberFormat(field.patterns, self.notations.spelling)
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:  # noqa: B027 - optional
         """Refuse a query before it is sent. The outcome never depends on the requested rows.

@@ -48,10 +48,11 @@ class SourceSettings:
     decimal_sign: Literal[",", "."] | None = None
     dates: Literal["year-first", "day-first", "month-first"] | None = None
     null_values: tuple[str, ...] | dict[str, tuple[str, ...]] = ()
+    spelling: str = ""
 
     @property
     def notations(self) -> Notations:
-        """The configured number and date formats, and placeholders for null."""
+        """The configured formats of numbers, dates and resident numbers, and null values."""
         numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
         declared = self.null_values
         null_values = (
@@ -59,7 +60,9 @@ class SourceSettings:
             if isinstance(declared, dict)
             else frozenset(map(str.strip, declared))
         )
-        return Notations(numbers.get(self.decimal_sign), self.dates, null_values)
+        return Notations(
+            numbers.get(self.decimal_sign), self.dates, null_values, spelling=self.spelling
+        )
 
 
 @dataclass(frozen=True, kw_only=True)

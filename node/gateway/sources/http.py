@@ -88,7 +88,7 @@ class HttpSource(Source):
         self.name = name
         self._columns = dict(columns or {})
         self._optional = declaration.optional
-        self._notations = notations
+        self.notations = notations
         self._reader = HttpReader(
             name,
             declaration,
@@ -248,7 +248,7 @@ class HttpSource(Source):
             for row in reader.select(page, (*page.sent, *query.conditions))
         )
         return convert_and_filter(
-            fields, raw, query=query, deadline_s=deadline_s, notations=self._notations
+            fields, raw, query=query, deadline_s=deadline_s, notations=self.notations
         )
 
     def _create_absent_error(self, field_name: str, problem: str) -> SourceDataError:

@@ -132,7 +132,7 @@ class SqlSource(Source):
         self._table_name = table
         self._schema = schema or self._driver.default_schema
         self._columns = dict(columns or {})
-        self._notations = notations
+        self.notations = notations
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
         self._reflection_failure: SourceUnavailable | None = None
@@ -159,7 +159,7 @@ class SqlSource(Source):
         predicates = self._push_down(table, by_field, query)
         primary_key = tuple(column.name for column in table.columns if column.is_key)
         is_exact = len(predicates) == len(query.conditions) and all(p.is_exact for p in predicates)
-        if predicates and self._notations.null_values:
+        if predicates and self.notations.null_values:
             is_exact = False  # the database also counts the placeholders that match
         limit = min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
 
@@ -170,7 +170,7 @@ class SqlSource(Source):
                 raw,
                 query=query,
                 deadline_s=deadline_s,
-                notations=self._notations,
+                notations=self.notations,
                 key=lambda row: _describe_by_key(
                     row, names, primary_key, read, deadline_s=deadline_s
                 ),
@@ -192,11 +192,11 @@ class SqlSource(Source):
         for field in required if self._driver.can_copy else ():
             name = by_field[field.name]
             if copy_type := sql_columns.get_copy_type(field, by_name[name], table.kinds[name]):
-                notation = self._notations.for_field(field)
+                notation = self.notations.for_field(field)
                 columns[field.name] = SnapshotColumn(
                     type=copy_type,
                     notation=notation,
-                    null_values=self._notations.get_null_values(field),
+                    null_values=self.notations.get_null_values(field),
                 )
         if len(columns) < len(required):
             yield None
@@ -320,7 +320,7 @@ class SqlSource(Source):
             column = by_field[condition.field.name]
             kind, charset = table.kinds[column], table.charsets[column]
             if condition.tests_null:
-                placeholders = self._notations.get_null_values(condition.field)
+                placeholders = self.notations.get_null_values(condition.field)
                 predicate = sql_statements.push_down_null(
                     self._dialect, condition, column, kind, charset, placeholders
                 )
