@@ -6,7 +6,7 @@ its signing keys themselves and verify every ID token, so the portal cannot impe
 1. At most one department is the portal. The portal can change only while there is one issuer.
 2. Each issuer has a numbered registration, and each consent names the one under which it was given.
 3. A registration ends when people may no longer be able to sign in and withdraw those consents: the
-   issuer is removed or identifies people by another claim, or the portal moves or is retired.
+   issuer is removed or gets other claims or another spelling, or the portal moves or is retired.
 4. Numbers are never reused. One state change therefore ends all of those consents for good.
 """
 
@@ -18,12 +18,18 @@ from msgspec.structs import replace
 
 from contracts.consortium import get_member, is_retired
 from contracts.refusals import Refusal
+from contracts.resident_number import get_resident_number
 from contracts.state import PORTAL, Context, View, read, registration_key
 from ledger.codec import Decoder, Format
 from ledger.types import Identifier, Natural
 
 ISSUERS_MAX = 16
 """Maximum number of issuers."""
+
+DEFAULT_SCOPE = "openid profile"
+
+SCOPE_PATTERN = r"[!#-\[\]-~]+(?: [!#-\[\]-~]+)*"
+"""Scopes that are separated by single spaces (RFC 6749 §3.3)."""
 
 Claim = Annotated[str, Meta(max_length=100)]
 
@@ -35,13 +41,16 @@ class Issuer(Format, frozen=True):
 
     Attributes:
         url: The `iss` claim of its tokens.
-        person_claim: The claim that contains the person's identifier as used in datasets, or a list
-            of the current identifier followed by former ones.
+        person_claim: The claim that contains the person's resident number, or a list of the current
+            number followed by former ones.
         represented_claim: The same for a person whom the user represents, such as a child. Empty if
             the issuer does not support representatives.
         represented_until_claim: The claim that contains the end of the representation, in the
             format of `exp`.
         client_id: The portal's OAuth client id, which its ID tokens have as `aud`.
+        scope: The scopes that the portal requests, separated by spaces. One of them is `openid`.
+        spelling: How the claims write a resident number, with a `#` for each of its characters, as
+            in `EE###########`. Empty if they use the official spelling.
     """
 
     url: Annotated[str, Meta(min_length=9, max_length=200, pattern=r"\Ahttps://[!-~]+\Z")]
@@ -49,10 +58,12 @@ class Issuer(Format, frozen=True):
     represented_claim: Claim
     represented_until_claim: Claim
     client_id: Annotated[str, Meta(min_length=1, max_length=200)]
+    scope: Annotated[str, Meta(max_length=500, pattern=rf"\A{SCOPE_PATTERN}\Z")] = DEFAULT_SCOPE
+    spelling: Annotated[str, Meta(max_length=100)] = ""
 
     def keeps_identities_of(self, previous: "Issuer") -> bool:
         """Return True if a token's claims name the same people as before this update."""
-        return replace(self, client_id=previous.client_id) == previous
+        return replace(self, client_id=previous.client_id, scope=previous.scope) == previous
 
 
 class RegisteredIssuer(Format, frozen=True):
@@ -118,6 +129,10 @@ def add_issuer(context: Context, department: str, issuer: Issuer) -> Refusal | N
     if bool(issuer.represented_claim) != bool(issuer.represented_until_claim):
         detail = "represented_claim and represented_until_claim must be given together"
         return Refusal("invalid-issuer", detail)
+    if "openid" not in issuer.scope.split():
+        return Refusal("invalid-issuer", "the scope must include openid")
+    if get_resident_number(context.state) is None:
+        return Refusal("no-resident-number", "an issuer identifies people by it")
     if get_member(context.state, department) is None:
         return Refusal("unknown-department", department)
     if is_retired(context.state, department):
@@ -175,8 +190,10 @@ def issuer_from_json(values: Mapping[str, Any]) -> Issuer:
     """Build an issuer from its JSON form, with the defaults of the HTTP API."""
     return Issuer(
         values["url"],
-        values.get("person_claim", "sub"),
+        values["person_claim"],
         values.get("represented_claim", ""),
         values.get("represented_until_claim", ""),
         values["client_id"],
+        values.get("scope", DEFAULT_SCOPE),
+        values.get("spelling", ""),
     )

@@ -45,6 +45,7 @@ from contracts.consortium import (
 from contracts.dataset_lifecycle import remove_co_approver
 from contracts.issuers import Issuer, issuer_from_json
 from contracts.refusals import Refusal
+from contracts.resident_number import set_resident_number
 from contracts.shared_documents import DocumentKind, adopt
 from contracts.state import (
     ACTIVE_DEPARTMENTS,
@@ -63,11 +64,13 @@ from ledger.errors import LedgerError
 from ledger.genesis import (
     BYZANTINE_VOTERS,
     EnrolledDepartment,
+    ResidentNumber,
     SignedEnrolment,
     open_enrolment,
     parse_enrolment_file,
 )
 from ledger.signatures import check_public_key
+from ledger.translations import to_translations
 from ledger.types import Hash, Identifier, Natural, NodeId, PublicKey
 
 NodeIds = Annotated[tuple[NodeId, ...], Meta(max_length=NODES_MAX)]
@@ -213,6 +216,15 @@ class RemoveCoApprover(Format, frozen=True, tag=15):
     department: Identifier
 
 
+class SetResidentNumber(Format, frozen=True, tag=16):
+    """Action that declares the resident number, or replaces its declaration.
+
+    Once a dataset has a resident field, the new declaration may differ only by further patterns.
+    """
+
+    resident_number: ResidentNumber
+
+
 Action = (
     AdmitDepartment
     | SuspendDepartment
@@ -229,6 +241,7 @@ Action = (
     | AddIssuer
     | RemoveIssuer
     | RemoveCoApprover
+    | SetResidentNumber
 )
 
 
@@ -261,6 +274,7 @@ ACTIONS: dict[type[Action], ActionRule] = {
     AddIssuer: ActionRule("add-issuer", "key-threshold-percent"),
     RemoveIssuer: ActionRule("remove-issuer", "key-threshold-percent"),
     RemoveCoApprover: ActionRule("remove-co-approver", "department-threshold-percent"),
+    SetResidentNumber: ActionRule("set-resident-number", "setting-threshold-percent"),
 }
 """All governance actions."""
 
@@ -286,6 +300,9 @@ def _parse_field(name: str, value: Any) -> Any:
         return parse_enrolment_file(msgspec.json.encode(value)).signed()
     if name == "issuer":
         return issuer_from_json(value)
+    if name == "resident_number":
+        translations = to_translations(value["translations"])
+        return ResidentNumber(value["title"], tuple(value["patterns"]), translations)
     if name in ("joining", "leaving"):
         return tuple(sorted({bytes.fromhex(node_id) for node_id in value}))
     return bytes.fromhex(value) if name in ("node_id", "key", "document") else value
@@ -346,6 +363,8 @@ def execute_action(context: Context, action: Action) -> Refusal | None:
             return issuers.add_issuer(context, action.portal, action.issuer)
         case RemoveIssuer():
             return issuers.remove_issuer(context, action.url)
+        case SetResidentNumber():
+            return set_resident_number(context, action.resident_number)
         case RemoveCoApprover(publisher, name, department):
             return remove_co_approver(
                 context, publisher=publisher, name=name, department=department

@@ -39,6 +39,9 @@ LABELS = {
     "person_claim": N_("Claim that identifies the person"),
     "represented_claim": N_("Claim for a represented person"),
     "represented_until_claim": N_("Claim for the end of a representation"),
+    "scope": N_("Requested scopes"),
+    "spelling": N_("Spelling of the number"),
+    "patterns": N_("Number patterns"),
 }
 """The label of each field of any action."""
 
@@ -73,6 +76,8 @@ def _find_replaced(action: Mapping[str, Any], consortium: Mapping[str, Any]) -> 
     match action:
         case {"action": "change-setting", "name": name}:
             return {"value": consortium["settings"].get(name)}
+        case {"action": "set-resident-number"} if consortium["resident_number"]:
+            return {"resident_number": consortium["resident_number"]}
         case {"action": "add-issuer", "issuer": {"url": url}}:
             for issuer in consortium["issuers"]:
                 if issuer["url"] == url:

@@ -35,6 +35,8 @@ def issuer_json(**changes: Any) -> dict[str, Any]:
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
         "client_id": CLIENT_ID,
+        "scope": "openid profile",
+        "spelling": "",
     } | changes
 
 

@@ -303,7 +303,7 @@ def list_registrations(department: DepartmentContext) -> list[ClientRegistration
                 issuer=issuer.url,
                 client_id=issuer.client_id,
                 read_secret=read_secret if has_secret else lambda: "",
-                scope="openid profile",
+                scope=issuer.scope,
                 base_url=config.console.base_url,
                 home=HOME,
                 reauthenticate=True,  # the browser may be shared

@@ -19,6 +19,7 @@ from contracts.consortium import (
 from contracts.governance import tally
 from contracts.issuers import get_issuers, get_portal
 from contracts.membership import ACTIONS, Action, action_from_json, list_deregistered_issuers
+from contracts.resident_number import get_resident_number
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import SignedEnrolment, open_enrolment
@@ -53,6 +54,7 @@ def get_consortium(department: DepartmentContext) -> models.Consortium:
                 for name in settings_for_rules(get_setting(view, "rules"))
             },
             next_rules=_next_rules(view),
+            resident_number=to_jsonable(get_resident_number(view)),
             portal=get_portal(view).department,
             issuers=[models.IssuerJson(**asdict(issuer)) for issuer in get_issuers(view)],
             time_ms=local_node.tip().time_ms,

@@ -24,10 +24,11 @@ from contracts.membership import (
     RetireDepartment,
     RetireNode,
     RevokeKey,
+    SetResidentNumber,
     SuspendDepartment,
     UpgradeRules,
 )
-from ledger.genesis import RecordKey
+from ledger.genesis import RecordKey, ResidentNumber
 from ledger.statements import key_recovery_statement, record_key_statement
 
 NEWCOMER = joining_enrolment(CITY.ledger_id, "fisheries")
@@ -56,6 +57,7 @@ PROPOSED_ACTIONS: tuple[Action, ...] = (
     UpgradeRules(2, cancel=True),
     AddIssuer("civil-affairs", ISSUER),
     RemoveIssuer(ISSUER.url),
+    SetResidentNumber(ResidentNumber("ID number", ("[0-9]{9}",), (("nl", "BSN"),))),
     RemoveCoApprover("health", "residents", "housing"),
 )
 

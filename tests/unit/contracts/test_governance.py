@@ -238,7 +238,7 @@ def test_sole_department_decides_by_proposing() -> None:
 
 
 def test_each_action_uses_threshold_of_its_category(governance: GovernanceScenario) -> None:
-    assert len(ACTIONS) == 15
+    assert len(ACTIONS) == 16
     for rule in ACTIONS.values():
         assert 50 <= get_setting(governance.state, rule.threshold) <= 99
     governance.open_almost_passed(

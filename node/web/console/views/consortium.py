@@ -11,6 +11,7 @@ from common.i18n import N_
 from common.terms.proposals import format_setting, list_action_rows
 from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
+from contracts.resident_number import get_resident_number
 from contracts.state import PROPOSALS_LIST
 from ledger.translations import to_translations
 from node.errors import LocalizedText
@@ -46,6 +47,7 @@ ACTIONS = {
     "add-issuer": N_("Allow sign-in to My data at %(who)s with %(what)s"),
     "remove-issuer": N_("Disable sign-in with %(what)s"),
     "remove-co-approver": N_("Remove %(what)s as a co-approver of %(dataset)s"),
+    "set-resident-number": N_("Declare the resident number: %(what)s"),
 }
 """Descriptions of proposal actions."""
 
@@ -97,8 +99,9 @@ class DepartmentTitles:
     def describe_target(self, action: Mapping[str, Any]) -> str:
         """Describe the target of a proposal's action."""
         match action:
-            case {"enrolment": {"title": title, "translations": translations}}:
-                return self._translator.select(to_translations(translations), title)
+            case {"enrolment": titled} | {"resident_number": titled}:
+                translations = to_translations(titled["translations"])
+                return self._translator.select(translations, titled["title"])
             case {"joining": joining, "leaving": leaving}:
                 joined = [f"+ {self.title(key)}" for key in joining]
                 return ", ".join([*joined, *(f"− {self.title(key)}" for key in leaving)])
@@ -140,6 +143,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
     titles = DepartmentTitles(overview.departments, ctx.translator)
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
+        resident_number = get_resident_number(view)
         undecided = [
             proposal_view(view, entry, time_ms=now_ms)
             for member in overview.departments
@@ -166,6 +170,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         statuses=STATUSES,
         members=members,
+        resident_number=resident_number,
     )
 
 

@@ -4,8 +4,16 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from ledger.genesis import GENESIS_FILE_BYTES_MAX
-from node.web.handlers.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
+from contracts.issuers import DEFAULT_SCOPE, SCOPE_PATTERN
+from ledger.genesis import GENESIS_FILE_BYTES_MAX, PATTERNS_MAX
+from node.web.handlers.schemas.sharing import (
+    Hex32,
+    Hex64,
+    Name,
+    Reason,
+    RequestModel,
+    TitlesByLanguage,
+)
 
 FileText = Annotated[str, Field(max_length=GENESIS_FILE_BYTES_MAX)]
 
@@ -125,23 +133,27 @@ class IssuerJson(RequestModel):
 
     Attributes:
         url: The `iss` claim of its tokens. Nodes discover its signing keys from this URL.
-        person_claim: The claim with the person's identifier.
-        represented_claim: The claim with the identifier of a person whom the user represents.
+        person_claim: The claim with the person's resident number.
+        represented_claim: The claim with the number of a person whom the user represents.
         represented_until_claim: The claim with the end of that representation, in Unix seconds.
         client_id: The portal's OpenID Connect client ID at the issuer.
+        scope: The scopes that the portal requests, separated by spaces. It must include `openid`.
+        spelling: How the claims write the number, such as `EE###########`, if not officially.
     """
 
     url: str = Field(max_length=200, pattern="^https://[!-~]+$", examples=["https://id.example"])
-    person_claim: str = Field(default="sub", min_length=1, max_length=100)
+    person_claim: str = Field(min_length=1, max_length=100)
     represented_claim: str = Field(default="", max_length=100)
     represented_until_claim: str = Field(default="", max_length=100)
     client_id: str = Field(min_length=1, max_length=200)
+    scope: str = Field(default=DEFAULT_SCOPE, max_length=500, pattern=f"^{SCOPE_PATTERN}$")
+    spelling: str = Field(default="", max_length=100)
 
 
 class AddIssuerJson(RequestModel):
     """Adds an issuer of ID tokens, or updates the one with the same URL.
 
-    Changing the portal, or a claim that identifies people, ends the consents given through it.
+    Changing the portal, a claim or the spelling ends the consents given through it.
 
     Attributes:
         portal: The portal's department. It can change only if there is no other issuer.
@@ -168,6 +180,29 @@ class RemoveCoApproverJson(RequestModel):
     department: Name
 
 
+class ResidentNumberJson(RequestModel):
+    """The number with which people sign in to My data.
+
+    Attributes:
+        title: What people call it.
+        patterns: Regular expressions of fixed length, such as `[0-9]{9}`.
+        translations: The title by language tag.
+    """
+
+    title: str = Field(min_length=1, max_length=200)
+    patterns: list[Annotated[str, Field(min_length=1, max_length=200)]] = Field(
+        min_length=1, max_length=PATTERNS_MAX
+    )
+    translations: TitlesByLanguage = {}
+
+
+class SetResidentNumberJson(RequestModel):
+    """Declares the resident number. Once a dataset uses it, patterns can only be added."""
+
+    action: Literal["set-resident-number"]
+    resident_number: ResidentNumberJson
+
+
 ActionJson = Annotated[
     AdmitDepartmentJson
     | SuspendDepartmentJson
@@ -183,7 +218,8 @@ ActionJson = Annotated[
     | UpgradeRulesJson
     | AddIssuerJson
     | RemoveIssuerJson
-    | RemoveCoApproverJson,
+    | RemoveCoApproverJson
+    | SetResidentNumberJson,
     Field(discriminator="action"),
 ]
 
@@ -334,6 +370,7 @@ class Consortium(BaseModel):
         voters: The current voters.
         incoming: The second voter set during joint consensus, otherwise empty.
         target_voters: The voter set that was approved.
+        resident_number: Null until the consortium has declared it.
         portal: The department at which data subjects sign in, if there is one.
         issuers: In the same format as in proposals.
         time_ms: The newest block's Unix time. A client that signs its own records dates them no
@@ -350,6 +387,7 @@ class Consortium(BaseModel):
     target_voters: list[Hex32]
     settings: dict[str, int]
     next_rules: NextRulesView | None
+    resident_number: ResidentNumberJson | None
     portal: str | None
     issuers: list[IssuerJson]
     time_ms: int

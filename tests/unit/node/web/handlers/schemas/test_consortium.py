@@ -24,7 +24,7 @@ from common.terms.proposals import LABELS, list_action_rows
 from contracts import membership
 from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
-from ledger.genesis import EnrolledDepartment
+from ledger.genesis import EnrolledDepartment, ResidentNumber
 from node.admin.dev import _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
@@ -94,6 +94,17 @@ CASES: list[tuple[dict[str, Any], Action]] = [
         {"action": "remove-co-approver", "publisher": "a", "dataset": "b", "department": "c"},
         membership.RemoveCoApprover("a", "b", "c"),
     ),
+    (
+        {
+            "action": "set-resident-number",
+            "resident_number": {
+                "title": "ID",
+                "patterns": ["[0-9]{9}"],
+                "translations": {"nl": "BSN"},
+            },
+        },
+        membership.SetResidentNumber(ResidentNumber("ID", ("[0-9]{9}",), (("nl", "BSN"),))),
+    ),
     ({"action": "remove-issuer", "url": id_tokens.URL}, membership.RemoveIssuer(id_tokens.URL)),
 ]
 
@@ -156,7 +167,9 @@ def test_every_field_of_every_action_has_label() -> None:
     paths = [path for each in (*ACTIONS, EnrolledDepartment) for path in list_field_paths(each)]
     names = {name for path in paths for name in path.split(".")}
     # An issuer and an enrolment are shown by their fields. The contract verifies the signatures.
-    assert set(LABELS) == names - {"issuer", "enrolment", "signatures"} | {"fingerprint"}
+    assert set(LABELS) == names - {"issuer", "resident_number", "enrolment", "signatures"} | {
+        "fingerprint"
+    }
 
 
 def iter_texts(value: Any) -> Iterator[str]:
