@@ -1,4 +1,4 @@
-"""Measures lookups by a normalized identifier in the source alone, without nodes or a ledger."""
+"""Measures lookups by a resident number in the source alone, without nodes or a ledger."""
 
 import random
 import time
@@ -25,7 +25,7 @@ RUN_S = 0.5
 SETTLE_S = 3.0
 """Age of a file at its first read. A source does not trust the timestamp of a newer one."""
 
-SUBJECT = SourceField("id_number", "text", is_subject=True, normalization=("trim", "uppercase"))
+SUBJECT = SourceField("id_number", "text", "resident", ("[1-9][0-9]{16}[0-9X]",))
 FIELDS = (SUBJECT, SourceField("name", "text"), SourceField("address", "text"))
 
 _DATABASES = (
@@ -35,7 +35,7 @@ _DATABASES = (
 
 
 def lookups(directory: Path, settings: Settings, _: Primitives) -> Iterator[Result]:
-    """Lookups in a GBK CSV file, and in PostgreSQL and MariaDB without and with the index."""
+    """Lookups in a GBK CSV file, and in PostgreSQL and MariaDB without and with an index."""
     directory.mkdir()
     for rows in SIZES:
         yield from _measure_file(directory / f"{rows}.csv", rows, settings.runs)
@@ -46,7 +46,7 @@ def lookups(directory: Path, settings: Settings, _: Primitives) -> Iterator[Resu
                 table = f"residents_{rows}"
                 _run_sql(
                     admin_url,
-                    f"CREATE TABLE {table} (id_number varchar(18) PRIMARY KEY, name text,"
+                    f"CREATE TABLE {table} (id_number varchar(18), name text,"
                     f" address text); INSERT INTO {table} SELECT concat({FIRST_NUMBER} + seq, 'x'),"
                     f" '王芳', concat('人民路', seq, '号') FROM {series.format(rows)};"
                     f" {analyze} {table};",

@@ -15,8 +15,6 @@ import psycopg
 import pytest
 from support.databases import postgres
 
-from node.gateway.sources.lookup_keys import build_key_expression
-
 RESIDENTS = 200_000
 FIRST_NUMBER = 11010519490000000
 FIELDS = ["address", "id_number", "name"]
@@ -32,6 +30,7 @@ DATASET = {
 }
 
 _CREATE_TABLE = "CREATE TABLE residents (address text, id_number text, name text)"
+_CREATE_INDEX = "CREATE INDEX residents_id_number ON residents (id_number)"
 _SQL_SOURCE = {"kind": "sql", "dataset": "residents", "table": "residents"}
 
 
@@ -69,7 +68,7 @@ def create_sqlite_register(directory: Path, residents: int = RESIDENTS) -> Regis
         database.execute(_CREATE_TABLE)
         rows = map(build_row, range(residents))
         database.executemany("INSERT INTO residents VALUES (?, ?, ?)", rows)
-        database.execute(_build_create_index("sqlite"))
+        database.execute(_CREATE_INDEX)
     return Register("SQLite", _SQL_SOURCE | {"url": f"sqlite:///{path}"})
 
 
@@ -79,13 +78,9 @@ def _create_postgresql_register(url: str) -> Register:
         with cursor.copy("COPY residents FROM STDIN") as copy:
             for resident in range(RESIDENTS):
                 copy.write_row(build_row(resident))
-        cursor.execute(_build_create_index("postgresql"))
+        cursor.execute(_CREATE_INDEX)
         cursor.execute("VACUUM ANALYZE residents")
     return Register("PostgreSQL", _SQL_SOURCE | {"url": url})
-
-
-def _build_create_index(dialect: str) -> str:
-    return f"CREATE INDEX lookup_key ON residents (({build_key_expression(dialect, 'id_number')}))"
 
 
 @contextmanager

@@ -13,7 +13,6 @@ from pathlib import Path
 from types import ModuleType
 
 FORMER_NAMES = {
-    "node.gateway.sources.lookup_keys": "node.sources.lookup_keys",
     "node.replication.replica.ports": "node.replica.ports",
     "node.replication.storage.leveldb": "node.storage.leveldb",
 }

@@ -14,7 +14,7 @@ from contracts.catalogue import SourceField, parse_query
 from node.gateway.sources.base import Row, Source
 from node.gateway.sources.config import load_sources
 
-ID, CODE = SourceField("id", "integer"), SourceField("code", "text", is_subject=True)
+ID, CODE = SourceField("id", "integer"), SourceField("code", "text", "local")
 
 
 class Call(NamedTuple):

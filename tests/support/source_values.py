@@ -81,9 +81,9 @@ def with_codes(rows: Iterable[Sequence[Any]]) -> list[Row]:
 
 
 def make_fields(**types: str) -> tuple[SourceField, ...]:
-    """Return fields with these names and types. The first is the subject field."""
+    """Return fields with these names and types. The first, if text, is a local number."""
     return tuple(
-        SourceField(name, kind, is_subject=index == 0)
+        SourceField(name, kind, "local" if index == 0 and kind == "text" else None)
         for index, (name, kind) in enumerate(types.items())
     )
 

@@ -218,7 +218,6 @@ def find_spelling_problems(
             values += [
                 source.notations.convert(field, v) for v in find_spellings(source, field.name)
             ]
-        ignores_case = source.ignores_case(field)
     except (QueryRefused, SourceDataError, CoercionError) as error:
         return [f"the spelling of identifiers could not be checked: {error}"]
     texts = [value for value in values if isinstance(value, str)]
@@ -228,16 +227,6 @@ def find_spelling_problems(
     ascii_texts = [text for text in texts if text.isascii()]
     if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
         problems.append("identifiers occur in both cases; declare normalization uppercase")
-    elif ignores_case:
-        step = "lowercase" if any(map(str.islower, ascii_texts)) else "uppercase"
-        problems.append(
-            f"the column ignores case, but lookups would not; declare normalization {step}"
-        )
-    if ignores_case and any(not c.isascii() and c.swapcase() != c for c in set("".join(texts))):
-        problems.append(
-            "the column ignores case, but some identifiers have other letters than A to Z, which "
-            "no normalization converts; identify persons by another column"
-        )
     if any(text.startswith("'") for text in texts):
         problems.append("some identifiers start with an apostrophe; remove it in the source")
     return problems

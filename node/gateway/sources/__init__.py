@@ -9,11 +9,12 @@ before releasing it.
 | the `Source` interface (start here)               | `base`                                  |
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
+| read and look up identifiers                      | `subject_fields`                        |
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `drivers`, `sql_errors`          |
 | their types and character sets                    | `sql_columns`, `charsets`               |
 | the SELECT statement of a query                   | `sql_statements`                        |
-| indexes for lookups in SQL databases              | `lookup_keys`, `indexes`                |
+| indexes for lookups in SQL databases              | `indexes`                               |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | titles, notes and totals around a table           | `layouts`                               |
 | keep a parsed file in memory                      | `memory_tables`                         |

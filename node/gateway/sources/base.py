@@ -29,6 +29,7 @@ from node.gateway.sources.coercion import (
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.locale_formats import Notation
 from node.gateway.sources.snapshots import Snapshot
+from node.gateway.sources.subject_fields import read_resident_number, read_whole_number
 from node.outbound.failures import FailureCause, UpstreamUnavailable
 
 Row = tuple[Value, ...]
@@ -218,6 +219,10 @@ class Notations:
         """Convert a source's value to the canonical value of a field. Raises CoercionError."""
         if self.null_values and str(raw).strip() in self.get_null_values(field):
             return None
+        if field.patterns and raw is not None:
+            return read_resident_number(NumberFormat(field.patterns, self.spelling), raw)
+        if field.is_subject:
+            raw = read_whole_number(raw)
         if self.may_be_rounded and field.type == "text":
             check_not_rounded(field, raw)
         return to_value(field, raw, self.for_field(field))
@@ -356,13 +361,6 @@ class Source(ABC):
         """
         return None
 
-    def ignores_case(self, field: SourceField) -> bool:
-        """Return whether the type or collation of a field's column treats `a` and `A` as equal.
-
-        Raises the same errors as `read`.
-        """
-        return False
-
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""
         return None
@@ -418,6 +416,9 @@ class Source(ABC):
             SourceUnavailable: The source is down or timed out.
             SourceDataError: The source has no usable test record.
         """
+        for field in fields:
+            if field.patterns and (problem := self.get_number_format(field).find_spelling_error()):
+                return {field.name: FieldMismatch(f"{self.name}: {problem}")}
         queries = self.list_sample_queries(fields, rows)
 
         def try_read(subset: Sequence[SourceField]) -> FieldMismatch | None:

@@ -13,6 +13,7 @@ from datetime import datetime
 from decimal import Decimal
 from functools import cache
 
+from common.identifiers import BLANKS, NumberFormat
 from contracts.catalogue import (
     DECIMAL_DIGITS_MAX,
     Condition,
@@ -27,7 +28,7 @@ from node.gateway.sources.coercion import (
     ROUNDED_DIGITS,
     SCIENTIFIC_PATTERN,
 )
-from node.gateway.sources.file_filters import INTEGER_TYPES
+from node.gateway.sources.file_filters import INTEGER_TYPES, NUMBER_TYPES
 from node.gateway.sources.file_tables import quote_literal
 from node.gateway.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
 from node.gateway.sources.parquet_files import PRINTED_TYPES
@@ -39,12 +40,11 @@ ZONED_TYPES = (TIMESTAMPTZ, "TIMESTAMPTZ_NS")
 _WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 """The characters that `str.strip` removes."""
 
-_NUMBER_TYPES = f"{INTEGER_TYPES.pattern}|DECIMAL.*|FLOAT|DOUBLE"
 _SUPPORTED_TYPES = {
     "text": f"VARCHAR|{PRINTED_TYPES}|{INTEGER_TYPES.pattern}",
-    "integer": f"VARCHAR|{_NUMBER_TYPES}",
-    "decimal": f"VARCHAR|{_NUMBER_TYPES}",
-    "boolean": f"VARCHAR|BOOLEAN|{_NUMBER_TYPES}",
+    "integer": f"VARCHAR|{NUMBER_TYPES.pattern}",
+    "decimal": f"VARCHAR|{NUMBER_TYPES.pattern}",
+    "boolean": f"VARCHAR|BOOLEAN|{NUMBER_TYPES.pattern}",
     "date": "VARCHAR|DATE|TIMESTAMP.*",
     "timestamp": "VARCHAR|DATE|TIMESTAMP.*",
 }
@@ -98,17 +98,19 @@ def build_cast(
 ) -> Cast:
     """Translate `Notations.convert` for a column that `can_cast` accepts."""
     if re.fullmatch(PRINTED_TYPES, column.type):
-        column = SnapshotColumn(f"CAST({column.sql} AS VARCHAR)")
+        column = replace(column, sql=f"CAST({column.sql} AS VARCHAR)", type="VARCHAR")
     column = widen_float(column)
     raw = column.sql
     text = raw if column.type == "VARCHAR" else f"CAST({raw} AS VARCHAR)"
     is_null = f"{raw} IS NULL"
     if column.type == "VARCHAR" and field.type != "text":
         is_null += f" OR {_strip(raw)} = ''"
-    if column.type != "VARCHAR":
+    if field.patterns:
+        value = _to_resident_number(NumberFormat(field.patterns, column.spelling), text)
+    elif column.type != "VARCHAR":
         value = _from_native(field, raw, column.type)
     elif field.type == "text":
-        value = _to_text(field, raw, may_be_rounded=may_be_rounded)
+        value = f"if({_is_rounded(raw)}, NULL, {raw})" if may_be_rounded else raw
     else:
         value = _from_string(field, raw, column.notation)
     if null_values:
@@ -209,8 +211,25 @@ def _from_string(field: SourceField, raw: str, notation: Notation | None) -> str
     return _to_date(raw, notation) if field.type == "date" else _to_timestamp(raw, notation)
 
 
-def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
-    return f"if({_is_rounded(raw)}, NULL, {raw})" if may_be_rounded else raw
+def _to_resident_number(number_format: NumberFormat, raw: str) -> str:
+    """Translate `NumberFormat.parse`. A cell that is no resident number stays as stored."""
+
+    def is_official(text: str) -> str:
+        return f"regexp_full_match({text}, {quote_literal('|'.join(number_format.patterns))})"
+
+    padded = ", ".join(f"repeat('0', {each} - length(u)) || u" for each in number_format.lengths)
+    candidates = f"if(regexp_full_match(u, '0*[1-9][0-9]*'), [{padded}], [upper(u), lower(u)])"
+    numbers = f"list_distinct([n FOR n IN {candidates} IF {is_official('n')}])"
+    unique = _let("found", numbers, "if(length(found) = 1, found[1], NULL)")
+    parsed = f"CASE WHEN {is_official('u')} THEN u WHEN strlen(u) = length(u) THEN {unique} END"
+
+    bare = f"trim({raw}, {quote_literal(BLANKS)})"
+    if "#" in (spelling := number_format.spelling):
+        pattern = quote_literal(".".join(map(re.escape, spelling.split("#"))))
+        parts = [f"t[{run.start() + 1}:{run.end()}]" for run in re.finditer("#+", spelling)]
+        is_spelled = f"regexp_full_match(t, {pattern}) AND NOT {is_official('t')}"
+        bare = _let("t", bare, f"if({is_spelled}, {' || '.join(parts)}, t)")
+    return f"if({is_official(raw)}, {raw}, coalesce({_let('u', bare, parsed)}, {raw}))"
 
 
 def _normalize_text(raw: str) -> str:

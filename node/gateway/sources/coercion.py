@@ -22,7 +22,6 @@ from operator import eq, ge, gt, le, lt
 from typing import Any
 from uuid import UUID
 
-from common.identifiers import BLANKS
 from contracts.catalogue import (
     Condition,
     Query,
@@ -50,9 +49,6 @@ ROUNDED_DIGITS = 12
 
 DAY = timedelta(days=1)
 """Local times less than this far apart may be the same instant in different time zones."""
-
-ASCII_WHITESPACE = "".join(filter(str.isascii, BLANKS))
-"""The trimmed characters that every database encoding has."""
 
 NUMBER_PATTERN = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"
 SCIENTIFIC_PATTERN = r"[+-]?[0-9]([.,][0-9]+)?[eE]\+0?([1-9][0-9])"
@@ -128,7 +124,7 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
     except locale_formats.AmbiguousNotation as error:
         raise AmbiguousValue(f"{field.name} is ambiguous: {error}") from None
     except ValueError as error:
-        remedy = _suggest_remedy(field.type, raw)
+        remedy = _suggest_remedy(field, raw)
         raise CoercionError(
             f"{field.name} is published as {field.type}: {error}; {remedy}"
         ) from None
@@ -149,12 +145,13 @@ def check_not_rounded(field: SourceField, raw: object) -> None:
         )
 
 
-def _suggest_remedy(kind: str, raw: object) -> str:
-    """Suggest a remedy for a value that is invalid for this type."""
+def _suggest_remedy(field: SourceField, raw: object) -> str:
+    """Suggest a remedy for a value that is invalid for this field."""
+    kind = field.type
     natural_type = next((name for python, name in _NATURAL_TYPES if isinstance(raw, python)), None)
     if kind == natural_type == "integer":  # wider than 64 bits
         natural_type = "decimal"
-    if natural_type is None or natural_type == kind:
+    if natural_type is None or natural_type == kind or field.is_subject:
         return "correct it in the source, or cast it to text in a view"
     return f"publish it as {natural_type}, or correct it in the source"
 
@@ -300,18 +297,6 @@ def float_bounds(number: Decimal) -> tuple[float, float]:
     middle = max(-largest, min(largest, float(number)))
     width = abs(middle) * FLOAT_TOLERANCE + 1e-44
     return max(-largest, middle - width), min(largest, middle + width)
-
-
-def fold_identifiers(identifiers: Iterable[str]) -> tuple[str, ...]:
-    """Return the ASCII identifiers in lowercase and without whitespace, or `("",)` if none.
-
-    A stored identifier that normalizes to one of `identifiers` either folds to one of the results
-    or is not ASCII. That is a test which every database can evaluate.
-    """
-    deletions = str.maketrans("", "", ASCII_WHITESPACE)
-    return tuple(text.translate(deletions).lower() for text in identifiers if text.isascii()) or (
-        "",
-    )
 
 
 def unicode_variants(texts: Iterable[str]) -> tuple[list[str], bool]:

@@ -9,15 +9,15 @@ from typing import Any, NamedTuple
 from contracts.catalogue import Condition
 from node.gateway.sources import locale_formats
 from node.gateway.sources.coercion import (
-    ASCII_WHITESPACE,
     DAY,
     float_bounds,
-    fold_identifiers,
     unicode_variants,
 )
 from node.gateway.sources.snapshots import SnapshotColumn
+from node.gateway.sources.subject_fields import expand_spellings, select_integers
 
 INTEGER_TYPES = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?")
+NUMBER_TYPES = re.compile(f"{INTEGER_TYPES.pattern}|DECIMAL.*|FLOAT|DOUBLE")
 _TEMPORAL_TYPES = re.compile(r"DATE|TIMESTAMP.*")
 
 SAFE_TIME_MIN, SAFE_TIME_MAX = datetime(1, 1, 3), datetime(9999, 12, 29)  # noqa: DTZ001 - naive datetimes
@@ -50,17 +50,19 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
     column, declared, notation = source.sql, source.type, source.notation
     rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')"
     operator = condition.operator
-    operands = condition.operands
+    operands = expand_spellings(condition, source.spelling).operands
+    if condition.field.type == "text" and NUMBER_TYPES.fullmatch(declared):
+        if not condition.field.is_subject and not INTEGER_TYPES.fullmatch(declared):
+            return None
+        digits = [str(number) for number in select_integers(operands)]
+        numbers = ", ".join([f"TRY_CAST(? AS {declared})"] * len(digits))
+        return Clause(f"{column} IN ({numbers})" if digits else "false", digits)
     if condition.field.type == "text" and declared == "VARCHAR":
-        rounded = rounded if may_be_rounded else ""
+        rounded = rounded if may_be_rounded and not condition.field.patterns else ""
         non_ascii = f"strlen({column}) <> length({column})"
-        if condition.field.patterns:
-            return _identifier_clause(column, operands, f"{non_ascii}{rounded}")
         variants, is_complete = unicode_variants(operands)
         clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
         return Clause(clause if is_complete else f"{clause} OR {non_ascii}", variants)
-    if condition.field.type == "text" and INTEGER_TYPES.fullmatch(declared):
-        return Clause(f"CAST({column} AS VARCHAR) IN ({', '.join('?' * len(operands))})", operands)
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and INTEGER_TYPES.fullmatch(declared):
             placeholders = f"({', '.join('?' * len(operands))})" if operator == "in" else "?"
@@ -76,7 +78,7 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
             if notation is None:
                 clause += f" OR regexp_full_match({column}, '{locale_formats.GROUPED}')"
             return Clause(f"{clause}{rounded}", values)
-        if re.match(r"DECIMAL|FLOAT|DOUBLE", declared) or INTEGER_TYPES.fullmatch(declared):
+        if NUMBER_TYPES.fullmatch(declared):
             return _range_clause(column, operator, bounds)
     if condition.field.type in ("date", "timestamp"):
         timestamps = [datetime.fromisoformat(value).replace(tzinfo=None) for value in operands]
@@ -92,16 +94,6 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
             pattern = locale_formats.PATTERNS[notation] if notation else _PLAIN_DATE
             return _range_clause(parsed, operator, bounds, column, pattern)
     return None
-
-
-def _identifier_clause(column: str, identifiers: Sequence[str], also_accepted: str) -> Clause:
-    """Build a clause that accepts every spelling of normalized identifiers."""
-    folded = fold_identifiers(identifiers)
-    placeholders = ", ".join("?" * len(folded))
-    compact = column
-    for character in ASCII_WHITESPACE:  # several times faster than `translate`
-        compact = f"replace({compact}, chr({ord(character)}), '')"
-    return Clause(f"lower({compact}) IN ({placeholders}) OR {also_accepted}", folded)
 
 
 def _range_clause(

@@ -12,6 +12,7 @@ import duckdb
 
 from contracts.catalogue import SourceField
 from node.gateway.sources.locale_formats import GROUPED, Notation
+from node.gateway.sources.subject_fields import EXACT_FLOAT_MAX
 
 FileKind = Literal["csv", "parquet", "json", "xlsx", "xls", "ods"]
 
@@ -70,6 +71,10 @@ class FileTable:
     def expression(self, index: int, field: SourceField, notation: Notation | None) -> str:
         """Return the SQL for a column. Typed numbers are spelled so that `notation` reads them."""
         cell = f"c{index}"
+        if self.has_typed_cells and field.is_subject:  # JSON may have 1001.0 or 1.001e3
+            number = f"TRY_CAST({cell} AS DOUBLE)"
+            is_whole = f"n{index} AND {number} % 1 = 0 AND abs({number}) <= {EXACT_FLOAT_MAX}"
+            return f"if({is_whole}, TRY_CAST({number} AS BIGINT)::VARCHAR, {cell})"
         if not self.has_typed_cells or field.type not in ("integer", "decimal"):
             return cell
         if notation == "comma":

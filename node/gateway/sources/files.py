@@ -46,8 +46,9 @@ from node.gateway.sources.base import (
     required_fields,
 )
 from node.gateway.sources.casts import build_cast, build_match, can_cast, widen_float
+from node.gateway.sources.coercion import LEADING_ZERO_PATTERN
 from node.gateway.sources.digests import LocalFile
-from node.gateway.sources.file_filters import Clause, push_down
+from node.gateway.sources.file_filters import NUMBER_TYPES, Clause, push_down
 from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
     FileHandle,
@@ -62,6 +63,7 @@ from node.gateway.sources.layouts import Layout
 from node.gateway.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
 from node.gateway.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.gateway.sources.spreadsheets import load_sheet
+from node.gateway.sources.subject_fields import UNSUITABLE_TYPE, check_numeric_lookups
 
 DESCRIBE_TIMEOUT_S = 60.0
 
@@ -129,8 +131,8 @@ class FileSource(Source):
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Load the file, so that a missing or invalid one uses up no grant."""
-        with self._open(DESCRIBE_TIMEOUT_S):
-            pass
+        with self._open(DESCRIBE_TIMEOUT_S) as file:
+            check_numeric_lookups(query, lambda field: self._is_numeric(file, field, timeout_s))
 
     def stream(
         self,
@@ -227,11 +229,6 @@ class FileSource(Source):
             self.check_access()
         return super().sample(fields, **options)
 
-    def ignores_case(self, field: SourceField) -> bool:
-        """See `Source.ignores_case`. In files, only Parquet's UUID type does."""
-        with self._open(DESCRIBE_TIMEOUT_S) as file:
-            return self._find_fields(file.table, [field])[field.name].type == "UUID"
-
     def version(self) -> object:
         """Return the file's timestamps, size and inode, or None if it is missing."""
         try:
@@ -253,15 +250,32 @@ class FileSource(Source):
             declared = table.types[index]
             if reason := UNSUPPORTED_TYPES.get(declared):
                 raise SourceDataError(f"{self.name}: {table.names[index]} {reason}")
+            if field.is_subject and declared == "FLOAT":
+                raise SourceDataError(f"{self.name}: {table.names[index]} {UNSUITABLE_TYPE}")
             null_values = self.notations.get_null_values(field)
             for fault in table.faults.get(index, ()):
                 if fault.placeholder not in null_values:
                     raise SourceDataError(f"{self.name}: {fault.message}")
             notation = self.notations.for_field(field) if declared == "VARCHAR" else None
             columns[field.name] = SnapshotColumn(
-                table.expression(index, field, notation), declared, notation, null_values
+                table.expression(index, field, notation),
+                declared,
+                notation,
+                null_values,
+                self.notations.spelling,
             )
         return columns
+
+    def _is_numeric(self, file: _OpenFile, field: SourceField, timeout_s: float) -> bool:
+        """Return whether a field's column has numbers, and no cell that keeps a leading zero."""
+        table = file.table
+        index = self._find_column(table, self._columns.get(field.name, field.name))
+        if not table.has_typed_cells:
+            return NUMBER_TYPES.fullmatch(table.types[index]) is not None
+        has_zero = f"regexp_matches(c{index}, '{LEADING_ZERO_PATTERN}')"
+        select = f"FROM {table.relation} SELECT bool_or(n{index}) AND NOT bool_or({has_zero})"
+        with _connect(file, timeout_s) as connection:
+            return connection.execute(select).fetchone() == (True,)
 
     def _push_down(self, condition: Condition, column: SnapshotColumn) -> Clause | None:
         may_be_rounded = self.notations.may_be_rounded

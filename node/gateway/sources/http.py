@@ -32,6 +32,7 @@ from node.gateway.sources.base import (
 from node.gateway.sources.http_probe import Probe, Sample
 from node.gateway.sources.http_reader import HttpReader, ReaderSettings, RowPage
 from node.gateway.sources.http_rows import JsonRow, list_paths
+from node.gateway.sources.subject_fields import check_numeric_lookups
 from node.outbound.http import Outgoing
 
 ROW_OVERHEAD_BYTES = 4096
@@ -89,16 +90,19 @@ class HttpSource(Source):
         self._columns = dict(columns or {})
         self._optional = declaration.optional
         self.notations = notations
+        sample = declaration.sample
+        samples = [sample] if isinstance(sample, dict) else sample
+        integer_keys = [key for each in samples for key in each if type(each[key]) is int]
         self._reader = HttpReader(
             name,
             declaration,
             columns=self._columns,
             notations=notations,
+            integer_keys=frozenset(integer_keys),
             base=base,
             outgoing=outgoing or Outgoing(),
         )
-        sample = declaration.sample
-        self._probe = Probe(self._reader, [sample] if isinstance(sample, dict) else sample)
+        self._probe = Probe(self._reader, samples)
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """See `Source.check_query`. It runs the probe unless one has passed within a minute."""
@@ -108,6 +112,7 @@ class HttpSource(Source):
             timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX),
             force=query.select_all,  # an empty export would replace the consumer's whole copy
         )
+        check_numeric_lookups(query, lambda field: field.name in self._probe.numeric)
         for condition in query.conditions:
             name = condition.field.name
             # A secrecy flag that is misspelt or was renamed would be null for everybody.

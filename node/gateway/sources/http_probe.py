@@ -7,6 +7,8 @@ source with the setting `sample` is served only while a recent probe has passed,
 2. It does not ignore the filter.
 3. It does not pass a record off as that of another spelling of the identifier. The person would
    get no entry for a lookup of that spelling.
+4. If resident numbers can start with 0, a test record does, or the source declares its `spelling`.
+   An API that stores them as numbers might otherwise find everybody except these persons.
 
 A probe runs before each export, and otherwise by the time alone. So its failure never depends on a
 requested person.
@@ -18,12 +20,15 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from decimal import Decimal
 from functools import partial
 from itertools import islice, product
 from typing import NamedTuple
 
+from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value
+from contracts.resident_number import parse_pattern
 from node.gateway.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
 from node.gateway.sources.coercion import CoercionError, to_value
 from node.gateway.sources.http_reader import HttpReader, RowPage
@@ -41,6 +46,7 @@ SAMPLES_MAX = 20
 Sample = dict[str, str | int | bool]
 """The values by which the API finds a test record, by field name. Empty for the first page."""
 
+_UNUSED_NUMBER = str(2**31 - 1)
 _SAMPLE_TYPES = {str: "text", int: "integer", bool: "boolean"}
 _PROBE_FAILED = (
     "the source fails the provider's check with a test record, so its responses cannot be trusted"
@@ -59,6 +65,7 @@ class Probe:
 
     Attributes:
         vanished: The fields that had a value in the test records, but have none now.
+        numeric: The names of the fields for which a test record has had a JSON number.
     """
 
     def __init__(self, reader: HttpReader, samples: Sequence[Sample]) -> None:
@@ -76,6 +83,7 @@ class Probe:
         self._last: _Run | None = None
         self._reformatted: set[str] = set()  # dates that the API does not write as YYYY-MM-DD
         self.vanished: frozenset[SourceField] = frozenset()
+        self.numeric: set[str] = set()
         self._ever_present: set[SourceField] = set()
 
     @property
@@ -96,12 +104,7 @@ class Probe:
             conditions = []
             for key, value in sample.items():
                 field = published.get(key, SourceField(key, _SAMPLE_TYPES[type(value)]))
-                try:
-                    conditions.append(Condition(field, "=", to_value(field, value)))
-                except CoercionError:
-                    raise SourceDataError(
-                        f"{name}: {key} in sample is no valid {field.type}"
-                    ) from None
+                conditions.append(Condition(field, "=", self._convert_sample(field, value)))
             queries.append(Query(tuple(conditions), published=tuple(fields)))
         subjects = [field.name for field in fields if field.is_subject]
         if subjects and not (self._samples and all(self._samples)):
@@ -114,6 +117,9 @@ class Probe:
         identifiers = list(filter(template.can_match, subjects))
         if identifiers and not any(map(naming_conditions, queries)):
             raise SourceDataError(f"{name}: sample must name a test record by {identifiers[0]}")
+        for field in fields:
+            if field.name in identifiers:
+                self._check_leading_zero(field, queries)
         return queries
 
     def check(
@@ -169,7 +175,8 @@ class Probe:
             raise SourceDataError(f"{reader.name}: sample: {error}") from None
         raise SourceDataError(
             f"{reader.name}: no row matches sample; check that the API still has each test record, "
-            "then check url, rows, filters, filter_names and the dataset's normalization"
+            "and writes its values in the same way; then check url, rows, filters, filter_names "
+            "and spelling"
         )
 
     def find_broken_filters(self, fields: Sequence[SourceField], timeout_s: float) -> Iterator[str]:
@@ -199,6 +206,36 @@ class Probe:
         if field.is_subject or field.name in self._reader.template.required:
             return True  # the request needs it, and the probe tests it
         return not self._reader.notations.for_field(field) and field.name not in self._reformatted
+
+    def _convert_sample(self, field: SourceField, value: Value) -> Value:
+        name = self._reader.name
+        if field.patterns:
+            number = NumberFormat(field.patterns, self._reader.notations.spelling).parse(str(value))
+            if number is None:
+                raise SourceDataError(
+                    f"{name}: {field.name} in sample is no resident number of the format "
+                    f"{' or '.join(field.patterns)}; correct it, or declare the source's spelling"
+                )
+            return number
+        try:
+            return to_value(field, value)
+        except CoercionError:
+            raise SourceDataError(
+                f"{name}: {field.name} in sample is no valid {field.type}"
+            ) from None
+
+    def _check_leading_zero(self, field: SourceField, queries: Sequence[Query]) -> None:
+        """Check rule 4."""
+        formats = [each for each in map(parse_pattern, field.patterns) if "0" in each[0]]
+        if not formats or self._reader.notations.spelling:
+            return
+        tested = [c.value for query in queries for c in query.conditions if c.field == field]
+        if not any(number.startswith("0") for number in tested):
+            raise SourceDataError(
+                f"{self._reader.name}: the API may not find a {field.name} with a leading zero; "
+                "add a test record that has one to sample, or declare that the API takes all "
+                f'digits with spelling = "{"#" * len(formats[0])}"'
+            )
 
     def _run(self, fields: Sequence[SourceField], timeout_s: float) -> _Run:
         key, started_s = frozenset(fields), time.monotonic()
@@ -235,7 +272,10 @@ class Probe:
                     if value is None:
                         continue
                     present.add(field.name)
-                    if field.type == "date" and value != reader.get_raw_value(row, field, sent):
+                    raw = reader.get_raw_value(row, field, sent)
+                    if type(raw) in (int, Decimal):
+                        self.numeric.add(field.name)
+                    if field.type == "date" and value != raw:
                         self._reformatted.add(field.name)
                     break
         if all(self._samples):  # the rows of a first page come and go
@@ -253,7 +293,7 @@ class Probe:
             # A single record may be the test record merely because it is the first.
             may_be_first = reader.settings.single and field.name not in reader.template.in_path
             if page.rows and (ignored == field or may_be_first):
-                nobody = _invent_identifier(condition.operands[0])
+                nobody = self._invent_identifier(field)
                 control = self._read_instead(query, field, nobody, timeout_s)
                 if reader.find_ignored_filter(control) is not None:
                     raise SourceDataError(reader.describe_ignored_filter(field))
@@ -270,7 +310,7 @@ class Probe:
             returns_test_record = partial(
                 self._returns_test_record, query, pages[query], field, timeout_s
             )
-            nobody = _invent_identifier(identifier)
+            nobody = self._invent_identifier(field)
             if field.name in reader.optional_placeholders and returns_test_record(nobody):
                 raise SourceDataError(reader.describe_ignored_filter(field))
             for difference, spelling in _list_spellings(field, identifier):
@@ -279,8 +319,8 @@ class Probe:
                     raise SourceDataError(
                         f"{reader.name}: the API ignores {difference} in {field.name} and does not "
                         "return the stored spelling, so access logs would miss lookups; map "
-                        f"{field.name} to the stored identifier in columns, declare a "
-                        "normalization for case and whitespace, or publish numbers as integer"
+                        f"{field.name} to the stored identifier in columns, or, if it is a "
+                        "number, write it without quotation marks in sample"
                     )
 
     def _returns_test_record(
@@ -322,10 +362,11 @@ class Probe:
             query, page_bytes_max=SAMPLE_BYTES, deadline_s=deadline_s, keep_others=True
         )
 
-
-def _invent_identifier(model: Value) -> Value:
-    """Return an identifier of the same type that nobody has."""
-    return -1 if isinstance(model, int) else "concordat0probe"
+    def _invent_identifier(self, field: SourceField) -> Value:
+        """Return an identifier that nobody has."""
+        if field.type == "integer":
+            return -1
+        return _UNUSED_NUMBER if field.name in self._reader.integer_keys else "concordat0probe"
 
 
 def _list_spellings(field: SourceField, identifier: Value) -> Iterator[tuple[str, Value]]:
@@ -340,6 +381,6 @@ def _list_spellings(field: SourceField, identifier: Value) -> Iterator[tuple[str
     if identifier.isdecimal():
         spellings["leading zeros"] = identifier[1:] if identifier[0] == "0" else f"0{identifier}"
     for difference, spelling in spellings.items():
-        value = to_value(field, spelling)
-        if value != identifier:
-            yield difference, value
+        can_be_queried = not field.patterns or NumberFormat(field.patterns).is_official(spelling)
+        if can_be_queried and spelling != identifier:
+            yield difference, spelling

@@ -2,7 +2,8 @@
 
 The node cannot know how an API compares values. So it asks as little as possible:
 
-1. A lookup of persons sends only an identifier and the placeholders.
+1. A lookup of persons sends only an identifier and the placeholders. A resident number is sent
+   in one declared spelling.
 2. Rows that a request did not ask for are dropped, and have no other effect. An API may find `123`
    for `0123`. That person is not tagged, so nothing about her may change the outcome.
 3. A result is complete or refused.
@@ -22,7 +23,8 @@ from typing import NamedTuple
 import httpx2
 import msgspec
 
-from contracts.access_modes import named_identifiers, naming_conditions
+from common.identifiers import NumberFormat
+from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
 from node.gateway.sources.base import (
     Notations,
@@ -48,6 +50,7 @@ from node.gateway.sources.pagination import (
     Paginator,
     Selector,
 )
+from node.gateway.sources.subject_fields import create_numeric_refusal, to_integer
 from node.outbound.failures import UpstreamUnavailable
 from node.outbound.http import Outgoing
 from node.outbound.upstream import (
@@ -103,6 +106,7 @@ class HttpReader:
 
     Attributes:
         optional_placeholders: The placeholders that a response need not repeat.
+        integer_keys: The fields that the setting `sample` gives as integers.
         rate_limit: The `time.monotonic` value and the `Retry-After` of the latest status 429.
     """
 
@@ -113,6 +117,7 @@ class HttpReader:
         *,
         columns: Mapping[str, str],
         notations: Notations,
+        integer_keys: frozenset[str],
         base: Path,
         outgoing: Outgoing,
     ) -> None:
@@ -121,6 +126,7 @@ class HttpReader:
         self.settings = settings
         self.template = RequestTemplate(settings, columns)
         self.optional_placeholders = self.template.required.intersection(settings.optional)
+        self.integer_keys = integer_keys
         self.rate_limit = 0.0, 0
         self._columns = columns
         self.notations = notations
@@ -158,6 +164,8 @@ class HttpReader:
             self._check_unconfirmed_identifiers(query)
             conditions = self.template.select_lookup_conditions(query)
             requests_max = LOOKUP_REQUESTS_MAX
+            for condition in conditions:
+                self._spell(condition)  # so that it is refused before any request is sent
         plan = self.template.plan(conditions, requests_max)
         return add_spellings(
             plan, query.spellings, excluded=self.optional_placeholders, requests_max=requests_max
@@ -286,18 +294,33 @@ class HttpReader:
         release that person's record under the tag of somebody who does not exist.
         """
         for condition in naming_conditions(query):
+            if condition.field.patterns:  # queries have only the official spelling
+                continue
             if condition.field.name in self.optional_placeholders and not all(
-                map(_PLAIN_IDENTIFIER.fullmatch, named_identifiers(condition))
+                map(_PLAIN_IDENTIFIER.fullmatch, condition.operands)
             ):
                 raise QueryRefused(
                     f"{condition.field.name}: this source takes only identifiers of ASCII letters, "
                     "digits and hyphens between them"
                 )
 
+    def _spell(self, condition: Condition) -> Condition:
+        """Write identifiers as the API takes them. Raises QueryRefused if that is impossible."""
+        field = condition.field
+        if field.patterns and self.notations.spelling:
+            number_format = NumberFormat(field.patterns, self.notations.spelling)
+            return Condition(field, "in", tuple(map(number_format.spell, condition.operands)))
+        if field.type != "text" or field.name not in self.integer_keys:
+            return condition
+        numbers = tuple(to_integer(field, each) for each in condition.operands)
+        if None in numbers:
+            raise create_numeric_refusal(field)
+        return Condition(field._replace(type="integer"), "in", numbers)
+
     def _read_pages(
         self, sent: tuple[Condition, ...], normal: tuple[Condition, ...], read: _Read
     ) -> Iterator[list[JsonRow]]:
-        """Follow the pages of one request. `normal` is `sent` in the normalized spelling."""
+        """Follow the pages of one request. `normal` is `sent` in NFC."""
         naming = naming_conditions(Query(normal))
         page_count, has_rows = 0, False
 
@@ -317,7 +340,8 @@ class HttpReader:
             return self._fetch_or_retry(request, read, is_first=page_count == 1)
 
         with self._translate_errors(read):
-            for records in self._paginator.read(self.template.build(sent), fetch, is_requested):
+            first = self.template.build([self._spell(condition) for condition in sent])
+            for records in self._paginator.read(first, fetch, is_requested):
                 has_rows = has_rows or bool(records)
                 yield [row for record in records for row in self._rows.select_rows(record)]
 

@@ -15,12 +15,14 @@ class SnapshotColumn:
         type: Its DuckDB type, such as `VARCHAR`, `DECIMAL(12,2)` or `TIMESTAMP WITH TIME ZONE`.
         notation: For a `VARCHAR` column, the argument that a lookup passes to `to_value`.
         null_values: The strings that stand for null.
+        spelling: See `Notations`.
     """
 
     sql: str = ""
     type: str = "VARCHAR"
     notation: Notation | None = None
     null_values: frozenset[str] = frozenset()
+    spelling: str = ""
 
 
 @dataclass(frozen=True, slots=True)

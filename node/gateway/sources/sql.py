@@ -50,10 +50,14 @@ from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.drivers.base import Driver, Password, Select
 from node.gateway.sources.drivers.pool import ConnectionFailed
 from node.gateway.sources.drivers.sqlite import SqliteDriver
-from node.gateway.sources.lookup_keys import quote_name
 from node.gateway.sources.snapshots import CsvSnapshot, SnapshotColumn
 from node.gateway.sources.sql_columns import Table
 from node.gateway.sources.sql_statements import Predicate
+from node.gateway.sources.subject_fields import (
+    UNSUITABLE_TYPE,
+    check_numeric_lookups,
+    expand_spellings,
+)
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -66,7 +70,7 @@ KEY_LOOKUP_S = 0.5
 
 _CANCELLED: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, str, int], ...], bool]
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +144,12 @@ class SqlSource(Source):
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Read the schema unless it is cached, so that a missing table uses up no grant."""
-        self._get_table()
+        table = self._get_table()
+
+        def is_numeric(field: SourceField) -> bool:
+            return sql_columns.is_numeric(self._dialect, self._find_column(table, field))
+
+        check_numeric_lookups(query, is_numeric)
 
     def stream(
         self,
@@ -197,6 +206,7 @@ class SqlSource(Source):
                     type=copy_type,
                     notation=notation,
                     null_values=self.notations.get_null_values(field),
+                    spelling=self.notations.spelling,
                 )
         if len(columns) < len(required):
             yield None
@@ -233,18 +243,6 @@ class SqlSource(Source):
         """See `Source.is_refusing_connections`."""
         return self._driver.pool.failure is not None
 
-    def ignores_case(self, field: SourceField) -> bool:
-        """See `Source.ignores_case`. The database itself compares, and reads no row."""
-        table = self._get_table(refresh=True)
-        [name] = self._find_columns(table, [field]).values()
-        kind, column = table.kinds[name], self._table_clause([name]).c[name]
-        is_string = kind in sql_columns.STRING_KINDS or (self._dialect, kind) == ("sqlite", "other")
-        if (self._dialect, kind) == ("postgresql", "other"):  # possibly the type of an extension
-            is_string = bool(self._fetch_value(sql_statements.build_string_type_test(column)))
-        if not is_string:
-            return kind == "uuid"
-        return bool(self._fetch_value(sql_statements.build_case_test(column)) == 1)
-
     def suggest_index(self, field: SourceField) -> str | None:
         """See `Source.suggest_index`. The database plans a lookup of one of its identifiers."""
         if self._dialect not in indexes.EXPLAIN:
@@ -257,7 +255,10 @@ class SqlSource(Source):
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,
         )
-        counts = Counter(value for (value,) in sample.rows if value)
+        values = [str(value) for (value,) in sample.rows if value]
+        if field.patterns:
+            values = list(filter(self.get_number_format(field).is_official, values))
+        counts = Counter(values)
         if len(sample.rows) < size or not counts:
             return None
         rarest, _ = counts.most_common()[-1]  # a scan is the best plan for a frequent value
@@ -303,13 +304,15 @@ class SqlSource(Source):
 
     def _find_columns(self, table: Table, fields: Iterable[SourceField]) -> dict[str, str]:
         """Return the column of each field, by field name."""
-        available = list(table.kinds)
-        return {
-            field.name: find_column(
-                self._columns.get(field.name, field.name), available, source=self.name
-            )
-            for field in fields
-        }
+        return {field.name: self._find_column(table, field).name for field in fields}
+
+    def _find_column(self, table: Table, field: SourceField) -> Column:
+        available = [column.name for column in table.columns]
+        name = find_column(self._columns.get(field.name, field.name), available, source=self.name)
+        column, kind = table.columns[available.index(name)], table.kinds[name]
+        if field.is_subject and not sql_columns.can_hold_identifiers(self._dialect, column, kind):
+            raise SourceDataError(f"{self.name}: {name} {UNSUITABLE_TYPE}")
+        return column
 
     def _push_down(
         self, table: Table, by_field: Mapping[str, str], query: Query
@@ -325,56 +328,30 @@ class SqlSource(Source):
                     self._dialect, condition, column, kind, charset, placeholders
                 )
             else:
-                predicate = sql_statements.push_down(
-                    self._dialect, condition, column, kind, charset
-                )
+                stored = expand_spellings(condition, self.notations.spelling)
+                predicate = sql_statements.push_down(self._dialect, stored, column, kind, charset)
             predicates.append(predicate)
-        return [self._use_key_column(each) for each in predicates if each is not None]
-
-    def _use_key_column(self, predicate: Predicate) -> Predicate:
-        """Replace a lookup key's expression by the MariaDB column that it generates, if any.
-
-        This is not cached, because a redefined column would make lookups miss rows.
-        """
-        if not predicate.key or not indexes.needs_key_column(self._engine):
-            return predicate
-        with self._open_advisor() as advisor:
-            column = advisor.find_key_column(predicate.key)
-        return predicate._replace(key=quote_name(self._dialect, column)) if column else predicate
+        return [each for each in predicates if each is not None]
 
     def _explain_lookup(self, condition: Condition) -> str | None:
         """Return the remedy if the database would evaluate a condition without an index."""
         table = self._get_table(refresh=True)
-        [column] = self._find_columns(table, [condition.field]).values()
-        kind = table.kinds[column]
-        predicate = sql_statements.push_down(
-            self._dialect, condition, column, kind, table.charsets[column]
-        )
-        if predicate is not None and predicate.operator == "in+":  # peculiar to this identifier
+        column = self._find_column(table, condition.field).name
+        predicates = self._push_down(table, {condition.field.name: column}, Query((condition,)))
+        operator = predicates[0].operator if predicates else None
+        if operator == "in+":  # peculiar to this identifier
             return None
-        if (
-            predicate is None
-            or predicate.operator not in ("=", "in")
-            or (self._dialect, kind) == ("postgresql", "other")
-        ):
+        if operator not in ("in", "mixed in"):
             return (
-                f"No index can serve a field of type {condition.field.type} from the column "
-                f"{column}. Store identifiers as text or integers, and publish them as text."
+                f"No index can serve lookups in the column {column}, because of its type. Store "
+                "identifiers as text or integers."
             )
-        used = self._use_key_column(predicate)
-        lacks_column = (
-            predicate.key and used == predicate and indexes.needs_key_column(self._engine)
-        )
-        select = self._bind(table, (column,), [used], None, PROBE_TIMEOUT_S)
-        with self._open_advisor() as advisor:
-            if lacks_column or not advisor.uses_index(select):
-                return advisor.describe_remedy(predicate)
-        return None
-
-    @contextmanager
-    def _open_advisor(self) -> Iterator[indexes.IndexAdvisor]:
+        select = self._bind(table, (column,), predicates, None, PROBE_TIMEOUT_S)
         with self._translate_errors(reads_rows=False), self._driver.connect() as connection:
-            yield indexes.IndexAdvisor(connection, self._dialect, self._table_name, self._schema)
+            advisor = indexes.IndexAdvisor(
+                connection, self._dialect, self._table_name, self._schema
+            )
+            return None if advisor.uses_index(select) else advisor.describe_remedy(column)
 
     @contextmanager
     def _read(
@@ -425,7 +402,7 @@ class SqlSource(Source):
         """Return the cached statement for queries of this shape. See `build_select`."""
         shape = (
             names,
-            tuple((each.column, each.key, each.operator, len(each.values)) for each in predicates),
+            tuple((each.column, each.operator, len(each.values)) for each in predicates),
             is_limited,
         )
         with self._cache_lock:

@@ -21,7 +21,7 @@ from node.gateway.sources import charsets
 from node.gateway.sources.base import Column, TableNotFound, not_found_error
 from node.gateway.sources.charsets import Charset
 from node.gateway.sources.coercion import UnconvertibleText
-from node.gateway.sources.lookup_keys import KEY_NAME
+from node.gateway.sources.subject_fields import ZeroFilled
 
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
@@ -210,7 +210,7 @@ def _reflect_domains(
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
     """Read the schema from information_schema, which also works with column-level privileges."""
     where = "WHERE table_name = %(name)s AND table_schema = coalesce(%(schema)s, database())"
-    columns = f"information_schema.columns {where} AND locate('{KEY_NAME}_', column_name) != 1"
+    columns = f"information_schema.columns {where}"
     names = {"name": name, "schema": schema}
     rows = connection.exec_driver_sql(  # LIMIT overrides the server's sql_select_limit
         "SELECT column_name, data_type, column_type, column_key, character_set_name"  # noqa: S608
@@ -250,6 +250,20 @@ def _classify_mysql_type(data_type: str, declared: str, charset: Charset) -> Col
     if kind == "text" and not charset.is_unicode:
         return "non_unicode"
     return "bit" if declared == "bit(1)" else kind
+
+
+def is_numeric(dialect: str, column: Column) -> bool:
+    """Return whether a column stores 007 as the number 7."""
+    if dialect == "sqlite" and re.match("NUMERIC|DECIMAL|REAL|FLOAT|DOUBLE", column.native):
+        return True
+    return column.type in ("integer", "decimal")
+
+
+def can_hold_identifiers(dialect: str, column: Column, kind: ColumnKind) -> bool:
+    """Return False for 32-bit floats, and for PostgreSQL's bytes, which it compares as hex."""
+    if dialect == "postgresql":
+        return column.native not in ("REAL", "BYTEA")
+    return not column.native.startswith("float") if dialect == "mysql" else kind != "single"
 
 
 def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str | None:
@@ -314,6 +328,8 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
     """Return the function that corrects a column's values, or None if none is needed."""
     if kind == "padded":
         return lambda text: text.rstrip(" ")
+    if kind == "zerofilled":
+        return ZeroFilled
     if kind == "non_unicode":
         return _check_question_marks
     if kind == "long":

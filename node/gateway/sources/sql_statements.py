@@ -32,7 +32,6 @@ from node.gateway.sources.coercion import (
     to_value,
     unicode_variants,
 )
-from node.gateway.sources.lookup_keys import build_key_expression, compute_keys
 from node.gateway.sources.sql_columns import (
     FLOAT_KINDS,
     INTEGER_KINDS,
@@ -41,6 +40,7 @@ from node.gateway.sources.sql_columns import (
     TIMESTAMP_KINDS,
     ColumnKind,
 )
+from node.gateway.sources.subject_fields import select_integers
 
 _SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
 """The databases whose rules of comparison are known."""
@@ -61,16 +61,15 @@ class Predicate(NamedTuple):
     Attributes:
         operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
             all non-ASCII strings. The prefix `text` compares the column as a string.
-            The prefix `null or` also accepts nulls.
+            The prefix `null or` also accepts nulls. `mixed in` has both strings and numbers, for
+            a SQLite column that may hold either.
         is_exact: Whether it accepts only rows that match the original condition.
-        key: The SQL for the column's lookup key, if `in` compares that instead of the column.
     """
 
     column: str
     operator: str
     values: tuple[Any, ...]
     is_exact: bool = False
-    key: str = ""
 
 
 def push_down(
@@ -82,6 +81,7 @@ def push_down(
     if dialect == "postgresql" and any("\0" in str(value) for value in values):
         # PostgreSQL can neither store nor receive a NUL.
         values = tuple(value for value in values if "\0" not in value)
+    is_subject = condition.field.is_subject
     match condition.field.type:
         case "boolean" if kind == "bit":
             return Predicate(column, operator, values, is_exact=True)
@@ -89,6 +89,10 @@ def push_down(
             return Predicate(column, operator, values, is_exact=True)
         case _ if kind in ("bit", "bits_or_year"):
             return None
+        case "text" if is_subject and dialect == "sqlite" and kind != "text":
+            return _mixed_predicate(column, values)
+        case "text" if is_subject and kind in ("decimal", "float"):
+            return _integer_code_predicate(dialect, column, list(map(str, select_integers(values))))
         case "text" if kind in INTEGER_KINDS:
             return _integer_code_predicate(dialect, column, values)
         case "text" if kind == "uuid":
@@ -108,9 +112,6 @@ def push_down(
             "date",
             "boolean",
         ):
-            is_untyped = (dialect, kind) == ("sqlite", "other")  # an ordinary index is of no use
-            if is_untyped and condition.field.is_subject:
-                return _identifier_predicate(dialect, column, kind, values)
             return _text_predicate(dialect, column, kind, values, charset)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
@@ -166,16 +167,13 @@ def _whole_number_predicate(
     return _range_predicate(operator, column, ranges)
 
 
-def _identifier_predicate(
-    dialect: str, column: str, kind: ColumnKind, values: Sequence[str]
-) -> Predicate | None:
-    """Build a predicate that accepts every spelling of normalized identifiers."""
-    is_text = kind in STRING_KINDS or dialect == "postgresql"
-    is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
-    if not is_supported:
-        return None
-    key = build_key_expression(dialect, column, is_string=kind in STRING_KINDS)
-    return Predicate(column, "in", compute_keys(dialect, values), key=key)
+def _mixed_predicate(column: str, values: Sequence[str]) -> Predicate | None:
+    """Build a predicate for identifiers that SQLite may have stored as strings or as numbers."""
+    variants, is_complete = unicode_variants(values)
+    numbers = [number for number in select_integers(values) if -(2**63) <= number < 2**63]
+    # A view may convert both sides to strings, and 7.0 then differs from 7.
+    operands = (*variants, *numbers, *map(float, select_integers(values)))
+    return Predicate(column, "mixed in", operands) if is_complete else None
 
 
 def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate:
@@ -184,7 +182,7 @@ def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) ->
     # These take only 64 bits. Without an operand, SQLite's strings would not be read either.
     if dialect in ("sqlite", "firebird"):
         numbers = [number for number in numbers if -(2**63) <= number < 2**63] or [0]
-    return Predicate(column, "in", tuple(numbers))
+    return Predicate(column, "in", tuple(dict.fromkeys(numbers)))
 
 
 def _uuid_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate | None:
@@ -325,9 +323,6 @@ def build_select(
     for index, predicate in enumerate(predicates):
         names = [f"value_{index}_{number}" for number in range(len(predicate.values))]
         binds: list[Any] = [sqlalchemy.bindparam(name) for name in names]
-        if predicate.key:
-            select = select.where(sqlalchemy.literal_column(f"({predicate.key})").in_(binds))
-            continue
         column = table.c[predicate.column]
         select = select.where(
             _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
@@ -337,28 +332,6 @@ def build_select(
     if is_limited:
         select = select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
     return select
-
-
-def build_case_test(column: Any) -> sqlalchemy.Select[Any]:
-    """Build a statement that counts the distinct values among `a` and `A` as a column would.
-
-    The literals in a UNION take the type and collation of the column, also that of a view.
-    """
-    letters: list[Any] = [sqlalchemy.literal_column(each) for each in ("'a'", "'A'")]
-    distinct = sqlalchemy.union(_select_no_row(column), *map(sqlalchemy.select, letters))
-    return sqlalchemy.select(sqlalchemy.func.count()).select_from(distinct.subquery())
-
-
-def build_string_type_test(column: Any) -> sqlalchemy.Select[Any]:
-    """Build a statement that returns 1 if a PostgreSQL column has a string type, and else 0."""
-    declared = sqlalchemy.func.pg_typeof(_select_no_row(column).scalar_subquery())
-    known = sqlalchemy.table("pg_type", sqlalchemy.column("oid"), sqlalchemy.column("typcategory"))
-    count = sqlalchemy.select(sqlalchemy.func.count())
-    return count.where(known.c.oid == declared, known.c.typcategory == "S")
-
-
-def _select_no_row(column: Any) -> sqlalchemy.Select[Any]:
-    return sqlalchemy.select(column).where(sqlalchemy.text("0 = 1"))
 
 
 def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
@@ -431,6 +404,8 @@ def _where_clause(
     if predicate_operator.startswith("null or "):
         rest = predicate_operator.removeprefix("null or ")
         return sqlalchemy.or_(column.is_(None), _where_clause(dialect, column, kind, rest, binds))
+    if predicate_operator == "mixed in":
+        return _where_clause(dialect, column, "text", "in", binds)
     if not binds and predicate_operator.endswith("+"):
         return _has_non_ascii(dialect, column)
     if not binds:

@@ -27,7 +27,6 @@ OFFER = {
     "fields": [{"name": name, "type": "text", "meaning": name} for name in ("person", "flat")],
     "subject_field": "person",
     "subject_kinds": {"person": "resident"},
-    "normalization": ["trim", "uppercase"],
     "classification": "personal",
     "sharing": "conditional",
 }
@@ -36,8 +35,8 @@ OFFER = {
 def test_missing_index_is_reported_without_preventing_publication(tmp_path: Path) -> None:
     folder = bootstrap_single_node(tmp_path)
     with closing(sqlite3.connect(folder / "tenants.db")) as database, database:
-        database.execute("CREATE TABLE tenants (person text PRIMARY KEY, flat text)")
-        rows = [(f"A{number}", number) for number in range(INDEXED_ROWS_MIN)]
+        database.execute("CREATE TABLE tenants (person text, flat text)")
+        rows = [(f"SYN-{number:04}", number) for number in range(INDEXED_ROWS_MIN)]
         database.executemany("INSERT INTO tenants VALUES (?, ?)", rows)
     with (folder / "node.toml").open("a") as file:
         file.write(SOURCE)

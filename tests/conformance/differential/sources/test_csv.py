@@ -22,7 +22,7 @@ from support.source_values import (
 )
 
 from contracts.catalogue import SourceField
-from node.gateway.drafting.datasets import find_spelling_problems, infer_draft
+from node.gateway.drafting.datasets import infer_draft
 from node.gateway.drafting.file_settings import create_source, suggest_settings
 from node.gateway.drafting.questions import DeclarationRequired
 from node.gateway.sources.base import Source
@@ -107,14 +107,6 @@ def test_odd_value_after_thousands_of_ordinary_ones_keeps_its_spelling(tmp_path:
         [PARSERS[field.type](cell) for field, cell in zip(fields, row, strict=True)] for row in rows
     ]
     check_values(source, fields, expected, searched_rows=0)
-
-
-def test_late_identifier_with_a_blank_is_reported(tmp_path: Path) -> None:
-    rows = [("id", "debt"), *with_codes([["1"]] * ORDINARY_ROWS), ("0009999 ", "5")]
-    source, _ = publish(tmp_path, to_csv(rows))
-    [problem] = find_spelling_problems(source, SourceField("id", "text", True))
-    assert "normalization trim" in problem
-    assert find_spelling_problems(source, SourceField("id", "text", True, ("trim",))) == []
 
 
 def test_placeholder_is_null_only_where_it_is_declared(tmp_path: Path) -> None:

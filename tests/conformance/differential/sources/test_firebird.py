@@ -18,7 +18,6 @@ from support.source_values import ROUTES, check_values, make_fields, read_rows
 from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.base import Source
 from node.gateway.sources.config import load_sources
-from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.interop
 
@@ -85,7 +84,7 @@ def test_columns_are_described(register: Register) -> None:
     source, _ = register
     source.check_access()
     described = [(column.name, column.type, column.is_key) for column in source.describe()]
-    assert described == [(field.name, field.type, field.is_subject) for field in FIELDS]
+    assert described == [(field.name, field.type, field == FIELDS[0]) for field in FIELDS]
 
 
 def test_values_arrive(register: Register) -> None:
@@ -123,20 +122,6 @@ def test_operand_that_the_column_cannot_store(register: Register, name: str, ope
             found = read_rows(source, FIELDS, "query", {name: {symbol: operand}})
             expected = Counter(value for value in stored if compare(value, operand))
             assert Counter(row[index] for row in found) == expected
-
-
-@pytest.mark.usefixtures("register")
-def test_collation_that_ignores_case_is_noticed(tmp_path: Path) -> None:
-    file = tmp_path / "people.fdb"
-    driver = importlib.import_module("firebird.driver")
-    with driver.create_database(str(file), user="sysdba", charset="UTF8") as connection:
-        connection.execute_immediate(
-            "CREATE TABLE t (a varchar(9) COLLATE UNICODE_CI, b varchar(9))"
-        )
-        connection.commit()
-    url = f"firebird+firebird://sysdba@/{file}?charset=UTF8"
-    with closing(SqlSource("people", url=url, table="t")) as source:
-        assert [source.ignores_case(SourceField(name, "text")) for name in "ab"] == [True, False]
 
 
 def test_null_matches_in_every_column(register: Register) -> None:

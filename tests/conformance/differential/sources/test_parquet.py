@@ -147,20 +147,16 @@ def test_columns_without_a_field_type_are_refused(
         check_refused(source, make_fields(v0="text", v1=kind), match=reason)
 
 
-def test_only_a_declared_normalization_changes_an_identifier() -> None:
-    released = {
-        " a1\u3000": "A1",
-        "e\u0301\0x": "\u00e9\0X",
-        "\uf9e1": "李",
-        "가\u11a7": "가\u11a7",
-    }
+def test_only_a_resident_number_is_respelled() -> None:
+    others = ["e\u0301\0x", "\uf9e1", "가\u11a7"]
     fields = [
-        SourceField("v0", "text", True, ("trim", "uppercase")),
-        SourceField("v1", "text", True),
+        SourceField("v0", "text", "resident", ("A[0-9]",)),
+        SourceField("v1", "text", "local"),
     ]
-    with open_file(["VARCHAR"], [(stored, stored) for stored in released]) as source:
-        expected = [(normalized, stored) for stored, normalized in released.items()]
-        check_values(source, fields, expected, searched_rows=len(expected))
+    unchanged = [(stored, stored) for stored in others]
+    with open_file(["VARCHAR"], [*unchanged, ("a1 ", "a1 ")]) as source:
+        check_values(source, fields, [*unchanged, ("A1", "a1 ")], searched_rows=1)
+        check_values(source, fields[1:], [(each,) for each in ["a1 ", *others]], searched_rows=4)
 
 
 def test_a_time_column_does_not_change_the_export_of_a_double() -> None:

@@ -8,7 +8,7 @@ import pytest
 from contracts.catalogue import QueryRefused, SourceField, parse_query
 from node.gateway.sources.base import Row, SourceDataError, convert_and_filter
 
-FIELDS = (SourceField("person", "text", is_subject=True), SourceField("seen", "timestamp"))
+FIELDS = (SourceField("person", "text", "local"), SourceField("seen", "timestamp"))
 
 
 @pytest.mark.parametrize(

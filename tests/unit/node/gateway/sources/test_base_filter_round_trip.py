@@ -114,12 +114,14 @@ def read(source: Source, field: SourceField, query: Query, *, rows_max: int = 1_
 
 
 def assert_every_spelling_is_found(source: Source, column: str) -> None:
-    """Assert that a lookup of a normalized identifier finds the rows with any of its spellings."""
-    field = SourceField(column, "text", True, ("trim", "uppercase"))
+    """Assert that a lookup of a local number finds the rows with any of its Unicode forms."""
+    field = SourceField(column, "text", "local")
     values = read(source, field, Query())
     for value in sorted(set(values) - {None})[:SPELLINGS_MAX]:
-        found = read(source, field, Query((Condition(field, "=", value),)))
-        assert found == [value] * values.count(value), column
+        number = normalize_text(value)
+        found = read(source, field, Query((Condition(field, "=", number),)))
+        expected = [each for each in values if each is not None and normalize_text(each) == number]
+        assert sorted(found) == sorted(expected), column
 
 
 def assert_round_trip(
@@ -686,12 +688,11 @@ PAGE_ROWS = 50
 
 @contextmanager
 def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
-    """Serve a paginated API that filters rows by their trimmed, uppercase text."""
+    """Serve a paginated API that filters rows by their text in NFC."""
     rows = [{name: value} for name, values in table.items() for value in values]
 
     def written(value: str) -> str:
-        field = SourceField("text", "text", True, ("trim", "uppercase"))
-        return str(NO_NOTATIONS.convert(field, json.loads(value)))
+        return normalize_text(str(json.loads(value)))
 
     class Answerer(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import duckdb
 import pytest
 
+from common.identifiers import NumberFormat
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources.base import Notations
 from node.gateway.sources.casts import build_cast, build_match
@@ -84,8 +85,6 @@ NOTATIONS = [
 ]
 FIELDS = [
     *(SourceField("f", kind) for kind in CELLS),
-    SourceField("f", "text", True, ("trim", "uppercase")),
-    SourceField("f", "text", True, ("lowercase",)),
 ]
 
 
@@ -129,7 +128,7 @@ def cast_cells(
 ) -> Iterator[Any]:
     cast = build_cast(
         field,
-        SnapshotColumn("c", kind, notations.for_field(field)),
+        SnapshotColumn("c", kind, notations.for_field(field), spelling=notations.spelling),
         null_values=notations.null_values,
         may_be_rounded=notations.may_be_rounded,
     )
@@ -153,6 +152,25 @@ def test_strings_are_read_as_lookups_read_them(
     expected = {cell: convert(notations, field, cell) for cell in cells}
     assert {c: (actual[c], expected[c]) for c in cells if actual[c] != expected[c]} == {}
     assert INVALID in expected.values() or field.type == "text"
+
+
+@pytest.mark.parametrize("spelling", ["", "#.#-#", "E'(号 ###", "0##"])
+@pytest.mark.parametrize(
+    "patterns",
+    [("[0-9]{3}",), ("[1-9][0-9][0-9X]", "[0-9]{2}"), ("[0-9]{2}", "[0-9]{4}"), ("[Xx][sS.-]1",)],
+)
+def test_resident_numbers_are_read_as_lookups_read_them(
+    database: duckdb.DuckDBPyConnection, patterns: tuple[str, ...], spelling: str
+) -> None:
+    field = SourceField("f", "text", "resident", patterns)
+    notations = Notations(null_values=frozenset({"11"}), may_be_rounded=True, spelling=spelling)
+    texts = ["".join(each) for size in range(4) for each in product("01xXsſ-\n\0", repeat=size)]
+    texts += [NumberFormat(patterns, spelling).spell(each) for each in texts]
+    texts += [f"\u3000{each} " for each in texts]
+    columns = {"VARCHAR": [None, "1.23457E+11", *texts], "BIGINT": ["0", "-1", "1", "101", "10101"]}
+    for kind, cells in columns.items():
+        expected = [notations.convert(field, cell) for cell in cells]
+        assert list(cast_cells(database, notations, field, cells, kind)) == expected
 
 
 @pytest.mark.parametrize("field_type", ["integer", "decimal", "boolean"])

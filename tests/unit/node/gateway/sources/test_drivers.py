@@ -310,8 +310,8 @@ def postgresql_url(request: pytest.FixtureRequest, postgresql: Database) -> Iter
 
 
 def test_lookup_takes_three_round_trips(postgresql: Database, postgresql_url: str) -> None:
-    postgresql.run("CREATE TABLE IF NOT EXISTS remote AS SELECT 1 AS id, ' a1' AS name")
-    identifier = SourceField("name", "text", True, ("trim", "uppercase"))
+    postgresql.run("CREATE TABLE IF NOT EXISTS remote AS SELECT 1 AS id, 'a1 ' AS name")
+    identifier = SourceField("name", "text", "resident", ("A[0-9]",))
     counts = []
     with (
         closing(DelayedLink(postgresql_url, round_trip_s=0.02)) as link,
@@ -489,7 +489,7 @@ def test_mariadb_server_defaults_change_no_result(
         "CREATE OR REPLACE VIEW joined AS SELECT group_concat(id ORDER BY id) AS name FROM codes",
     )
     rows = [(1, ""), (2, "a\\'"), (3, "李 b")]
-    identifier = SourceField("name", "text", True, ("trim",))
+    identifier = SourceField("name", "text", "local")
     with (
         server_defaults(
             mariadb,

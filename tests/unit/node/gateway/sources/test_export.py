@@ -36,7 +36,7 @@ from node.gateway.sources.files import FileSource
 from node.gateway.sources.snapshots import CsvSnapshot, Snapshot, SnapshotColumn
 
 FIELDS = ID, NAME, ROOMS, INCOME, ACTIVE, BORN, SEEN = (
-    SourceField("id", "text", True, ("trim", "uppercase")),
+    SourceField("id", "text", "resident", ("A[0-9]",)),
     SourceField("name", "text"),
     SourceField("rooms", "integer"),
     SourceField("income", "decimal"),

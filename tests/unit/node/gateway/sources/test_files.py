@@ -559,7 +559,7 @@ def test_placeholder_identifier_is_nobody(tmp_path: Path) -> None:
     (tmp_path / "t.csv").write_text("spouse,age\nnone,1\n none ,-\nB,3\n")
     table = {"kind": "csv", "dataset": "d", "path": "t.csv", "null_values": ["none", "-"]}
     [(_, source)] = load_sources({"t": table}, tmp_path)
-    spouse = SourceField("spouse", "text", True, ("trim", "uppercase"))
+    spouse = SourceField("spouse", "text", "resident", ("[A-Z]", "[A-Z]{4}"))
     limits: dict[str, Any] = {"rows_max": 9, "bytes_max": 99, "timeout_s": 30}
     everybody = source.read(fields=[spouse, NUMBER], query=Query(), **limits)
     assert everybody.rows == ((None, 1), (None, None), ("B", 3))

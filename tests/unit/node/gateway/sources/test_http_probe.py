@@ -1,5 +1,6 @@
 """`http_probe`: an API is served only while it finds its test records."""
 
+import json
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,12 +10,13 @@ from typing import Any
 import pytest
 from support.json_api import CODE, ID, Call, JsonApi, Reply, json_api, make_people, serve
 
-from contracts.catalogue import Query, SourceField
+from contracts.catalogue import Query, QueryRefused, SourceField
 from node.gateway.sources import http_probe
 from node.gateway.sources.base import SourceDataError, SourceUnavailable
 
 FIELDS = [ID, CODE]
 SETTINGS: dict[str, Any] = {"filters": {"code": ["="]}, "sample": {"code": "SYN-1"}}
+NUMBER = SourceField("code", "text", "resident", ("[0-9]{4}",))
 People = list[dict[str, Any]]
 
 
@@ -117,12 +119,61 @@ def test_api_must_not_pass_a_record_off_under_another_spelling(
         serve(source, FIELDS, code=stored)
 
 
-def test_normalization_makes_another_spelling_harmless(api: JsonApi) -> None:
-    api.respond = lambda call: [{"id": 1}] if call.path.upper() == "/A1" else []
-    source = api.create_source("/{code}", optional=["code"], sample={"code": "A1"})
-    assert serve(source, [ID, CODE._replace(normalization=("uppercase",))], code="a1") == [
-        (1, "A1")
-    ]
+def test_api_may_accept_spellings_that_no_query_can_have(api: JsonApi) -> None:
+    api.respond = lambda call: [{"id": 1}] if call.path.lstrip("/0") == "12" else []
+    source = api.create_source("/{code}", optional=["code"], sample={"code": "0012"})
+    assert serve(source, [ID, NUMBER], code="0012") == [(1, "0012")]
+
+
+@pytest.mark.parametrize(
+    ("settings", "sent"),
+    [
+        ({"sample": {"code": "0012"}}, "0034"),
+        ({"sample": {"code": 12}}, 34),
+        ({"sample": {"code": "1012"}, "spelling": "####"}, "0034"),
+        ({"sample": {"code": "10.12"}, "spelling": "##.##"}, "00.34"),
+    ],
+)
+def test_resident_number_is_sent_in_one_declared_spelling(
+    api: JsonApi, settings: dict[str, Any], sent: object
+) -> None:
+    records = [settings["sample"], {"code": sent}]
+    api.respond = lambda call: [each for each in records if each == json.loads(call.body)]
+    source = api.create_source(method="POST", filters={"code": ["="]}, **settings)
+    assert source.find_untested_fields([NUMBER]) == {}
+    api.calls.clear()
+    assert serve(source, [NUMBER], code="0034") == [("0034",)]
+    assert [json.loads(call.body) for call in api.calls] == [{"code": sent}]
+
+
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [("1012", 'leading zero.*spelling = "####"'), (1012, "leading zero"), ("0.1", "no resident")],
+)
+def test_sample_must_show_how_the_api_takes_a_leading_zero(
+    api: JsonApi, code: object, message: str
+) -> None:
+    api.reply_with([{"code": code}])
+    with pytest.raises(SourceDataError, match=message):
+        serve(api.create_source("/{code}", sample={"code": code}), [NUMBER], code="0034")
+
+
+@pytest.mark.parametrize("code", [12, "12"])
+def test_leading_zero_is_refused_if_local_numbers_are_json_numbers(
+    api: JsonApi, code: object
+) -> None:
+    api.respond = lambda call: [{"code": 12}] if call.path.lstrip("/0") == "12" else []
+    source = api.create_source("/{code}", sample={"code": code})
+    assert serve(source, [CODE], code="12") == [("12",)]
+    with pytest.raises(QueryRefused, match="without leading zeros"):
+        serve(source, [CODE], code="012")
+
+
+def test_ignored_filter_on_a_number_fails_the_probe(api: JsonApi) -> None:
+    api.reply_with([{"id": 1}])
+    source = api.create_source("/?c={code}", optional=["code"], sample={"code": 12})
+    with pytest.raises(SourceDataError, match="ignored the filter on code"):
+        serve(source, FIELDS, code="13")
 
 
 def test_api_may_answer_all_unknown_identifiers_alike(api: JsonApi) -> None:
@@ -147,7 +198,7 @@ def test_null_test_is_served_only_while_a_sample_has_the_column(
 
 def test_identifier_that_no_sample_uses_is_reported(api: JsonApi) -> None:
     source = api.create_source(**SETTINGS | {"filters": {"code": ["="], "id": ["="]}})
-    assert list(source.find_untested_fields([CODE, ID._replace(is_subject=True)])) == ["id"]
+    assert list(source.find_untested_fields([CODE, CODE._replace(name="id")])) == ["id"]
 
 
 def test_rate_limit_does_not_pass_for_a_rejected_spelling(api: JsonApi) -> None:

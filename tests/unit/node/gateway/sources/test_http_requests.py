@@ -9,7 +9,7 @@ import pytest
 from contracts.catalogue import Condition, QueryRefused, SourceField
 from node.gateway.sources.http_requests import RequestSettings, RequestTemplate
 
-CODE_FIELD, BORN = SourceField("code", "text", is_subject=True), SourceField("born", "date")
+CODE_FIELD, BORN = SourceField("code", "text", "local"), SourceField("born", "date")
 
 
 def build(*conditions: Condition, **settings: Any) -> list[httpx2.URL]:

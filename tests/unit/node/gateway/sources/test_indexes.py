@@ -10,21 +10,18 @@ from uuid import UUID
 
 import pytest
 import sqlalchemy
-from hypothesis import example, given
-from hypothesis import strategies as st
 from support import databases
 
-from contracts.catalogue import Condition, Query, SourceField, normalize_identifier
+from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.sql import SqlSource
 
 ROWS = 1_000
-PLAIN = SourceField("person", "text", is_subject=True)
-NORMALIZED = PLAIN._replace(normalization=("trim", "uppercase"))
-INTEGER = PLAIN._replace(type="integer")
+LOCAL = SourceField("person", "text", "local")
+RESIDENT = SourceField("person", "text", "resident", ("AK[0-9]{2}", "[0-9]{4}"))
 CODES = [f"AK{number}" for number in range(ROWS)]
 NUMBERS = [str(number) for number in range(ROWS)]
 UUIDS = [str(UUID(int=0xABCDEF * number)) for number in range(ROWS)]
-SPELLINGS = ["AK77", "ak77", " Ak77\t\r\n", "\u3000ak77\u00a0", "a\u212a77"]
+SPELLINGS = ["AK77", "ak77", "AK77 ", "ak77 "]
 
 
 class Register:
@@ -128,7 +125,7 @@ def look_up(source: SqlSource, field: SourceField, identifier: object) -> list[o
     return [value for (value,) in found.rows]
 
 
-def get_sql(source: SqlSource, field: SourceField = NORMALIZED) -> str:
+def get_sql(source: SqlSource, field: SourceField = RESIDENT) -> str:
     return str(source.suggest_index(field)).split(" run: ")[1]
 
 
@@ -186,138 +183,73 @@ def check_advice(register: Register, source: SqlSource, field: SourceField, valu
 
 
 @on_all
-@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
+@pytest.mark.parametrize("field", [LOCAL, RESIDENT], ids=["local", "resident"])
 @pytest.mark.parametrize(
     "column_type",
     [
         "text",
         "bigint",
+        "numeric(9)",
+        "double precision",
         *(pytest.param(each, marks=pytest.mark.interop) for each in ("char(20)", "varchar(2000)")),
     ],
 )
 def test_printed_sql_ends_scans(register: Register, column_type: str, field: SourceField) -> None:
-    values = NUMBERS if column_type == "bigint" else CODES
-    register.create(column_type, values)
+    register.create(column_type, NUMBERS)
     source = register.open()
-    check_advice(register, source, field, values[77])
+    number = "0077" if field == RESIDENT else "77"
+    check_advice(register, source, field, number)
     register.run(f"ANALYZE {'TABLE' if register.is_mysql else ''} {register.table}")
-    assert not register.is_scanned(source, field, values[77])
-    assert not register.is_scanned(source, field, "NOBODY")
-    assert [column.name for column in source.describe()] == [register.COLUMN, "secret"]
-
-
-@on_all
-def test_integer_field(register: Register) -> None:
-    register.create("int", NUMBERS)
-    check_advice(register, register.open(), INTEGER, 77)
+    assert not register.is_scanned(source, field, number)
+    assert not register.is_scanned(source, field, "AK99")
 
 
 @on("postgres", "mariadb")
-@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
-def test_uuid_needs_only_an_ordinary_index(register: Register, field: SourceField) -> None:
+def test_uuid(register: Register) -> None:
     register.create("uuid", UUIDS)
     source = register.open()
-    assert get_sql(source, field).endswith(f" ({register.column});")
-    check_advice(register, source, field, normalize_identifier(UUIDS[77], field.normalization))
-    assert not register.is_scanned(source, field, "NOBODY")
+    check_advice(register, source, LOCAL, UUIDS[77])
+    assert not register.is_scanned(source, LOCAL, "NOBODY")
 
 
 @on("sqlite")
 @pytest.mark.parametrize("column_type", ["", "numeric"])
 def test_column_of_mixed_types(register: Register, column_type: str) -> None:
     register.create(column_type, NUMBERS)
-    check_advice(register, register.open(), PLAIN, "77")
+    check_advice(register, register.open(), LOCAL, "77")
 
 
 @on_all
 def test_identifiers_that_are_not_ascii(register: Register) -> None:
     charset = "CHARACTER SET gbk" if register.is_mysql else ""
     register.create(f"varchar(20) {charset}", [f"京a{number}" for number in NUMBERS])
-    check_advice(register, register.open(), NORMALIZED, "京A77")
-
-
-@on_all
-def test_index_finds_every_spelling(register: Register) -> None:
-    register.create("text", CODES)
-    source = register.open()
-    register.apply(get_sql(source))
-    stored = list(CODES)
-
-    @given(
-        st.lists(
-            st.text("aAkKiİ\u212aeé\u0301０Ａ京😀07- \t\n\u00a0\u3000", max_size=5), max_size=5
-        )
-    )
-    @example([*SPELLINGS, "ＡＫ７７", "a k77", "é1x2", "e\u03011X2 ", "😀1😀2", "", "\u3000"])
-    @example(["".join(str(7**power) for power in range(150))])
-    def check(values: list[str]) -> None:
-        register.insert(values)
-        stored.extend(values)
-        for steps in (("trim", "uppercase"), ("lowercase",)):
-            expected = [normalize_identifier(value, steps) for value in stored]
-            for identifier in expected[len(stored) - len(values) :]:
-                found = look_up(source, PLAIN._replace(normalization=steps), identifier)
-                assert len(found) == expected.count(identifier), identifier
-
-    check()
-
-
-@on_all
-def test_other_definition_with_the_same_name_is_not_used(register: Register) -> None:
-    register.create("varchar(20)", CODES + SPELLINGS[1:])
-    source = register.open()
-    register.apply(get_sql(source).replace("lower(", "upper(").replace("lcase(", "ucase("))
-    assert len(look_up(source, NORMALIZED, "AK77")) == len(SPELLINGS)
-    check_advice(register, source, NORMALIZED, "AK78")
-
-
-@on("mariadb", "mysql")
-def test_dropping_the_key_column_fails_no_lookup(register: Register) -> None:
-    register.create("varchar(20)", CODES)
-    source = register.open()
-    key_column = get_sql(source).split("ADD INDEX (")[1].removesuffix(");")
-    check_advice(register, source, NORMALIZED, "AK77")
-    register.run(f"ALTER TABLE {register.table} DROP COLUMN {key_column}")
-    assert look_up(source, NORMALIZED, "AK77") == ["AK77"]
-
-
-@on("mariadb", "mysql")
-@pytest.mark.parametrize("setting", ["NAMES utf8mb3", "NAMES utf8mb4 COLLATE utf8mb4_bin"])
-def test_character_set_of_the_administrator_is_irrelevant(register: Register, setting: str) -> None:
-    register.create("varchar(20) CHARACTER SET latin1", CODES)
-    register.cleanup.callback(register.engine.dispose)
-    register.run(f"SET {setting}")
-    check_advice(register, register.open(), NORMALIZED, "AK77")
+    check_advice(register, register.open(), LOCAL, "京a77")
 
 
 @on("postgres", "mariadb", "mysql")
-def test_column_privileges(register: Register) -> None:
-    register.create("varchar(20) UNIQUE", CODES)
+@pytest.mark.parametrize("column_type", ["varchar(20)", "char(20)", "bigint", "numeric(9)"])
+def test_primary_key_serves_a_read_only_login(register: Register, column_type: str) -> None:
+    register.create(f"{column_type} PRIMARY KEY", NUMBERS)
     register.run("CREATE USER clerk")
+    register.cleanup.callback(register.run, "DROP USER clerk")
+    if not register.is_mysql:
+        register.cleanup.callback(register.run, "DROP OWNED BY clerk")
     register.run(f"GRANT SELECT ({register.column}) ON {register.table} TO clerk")
     access = "SELECT ON registry.*" if register.is_mysql else 'USAGE ON SCHEMA "Town Hall"'
     register.run(f"GRANT {access} TO clerk")
     source = register.open(user="clerk")
-    register.apply(get_sql(source).partition("GRANT")[0])
-    assert look_up(source, NORMALIZED, "AK77") == ["AK77"]
-    if register.kind == "mariadb":  # the administrator has left out the last statement
-        check_advice(register, source, NORMALIZED, "AK77")
-    assert not register.is_scanned(source, NORMALIZED, "AK77")
-    assert source.suggest_index(NORMALIZED) is None
+    assert look_up(source, RESIDENT, "0077") == ["0077"]
+    assert source.suggest_index(RESIDENT) is None  # by EXPLAIN
+    assert not register.is_scanned(source, RESIDENT, "0077")
 
 
 @on_all
-@pytest.mark.parametrize("field", [PLAIN, NORMALIZED], ids=["plain", "normalized"])
+@pytest.mark.parametrize("field", [LOCAL, RESIDENT], ids=["local", "resident"])
 def test_view(register: Register, field: SourceField) -> None:
     register.create("varchar(20)", CODES)
     register.create_view()
     source = register.open("shown")
     advice = str(source.suggest_index(field))
-    if (register.kind, field) == ("mariadb", NORMALIZED):
-        assert advice.startswith("MariaDB cannot use an index")
-        register.apply(get_sql(register.open()))
-        assert register.is_scanned(source, field, "AK77")
-        return
     sql = advice.split(" name in: ")[1]
     register.apply(re.sub('[`"]shown[`"]', register.quote(register.NAME), sql))
     assert not register.is_scanned(source, field, "AK77")
@@ -330,7 +262,7 @@ def test_materialized_view(register: Register) -> None:
     register.create_view("MATERIALIZED VIEW")
     source = register.open("shown")
     assert get_sql(source).startswith("CREATE INDEX CONCURRENTLY")
-    check_advice(register, source, NORMALIZED, "AK77")
+    check_advice(register, source, RESIDENT, "AK77")
 
 
 @on("postgres")
@@ -338,40 +270,39 @@ def test_partitioned_table(register: Register) -> None:
     register.create("text", [], "PARTITION BY LIST (secret)")
     register.run(f"CREATE TABLE part PARTITION OF {register.table} DEFAULT")
     register.insert(CODES)
-    check_advice(register, register.open(), NORMALIZED, "AK77")
+    check_advice(register, register.open(), RESIDENT, "AK77")
 
 
 @on("postgres")
-def test_row_security_prevents_the_use_of_the_index(register: Register) -> None:
+def test_row_security_allows_the_index(register: Register) -> None:
     register.create("text", CODES)
     register.apply(get_sql(register.open()))
     register.run("CREATE USER restricted IN ROLE pg_read_all_data")
     register.run(f"ALTER TABLE {register.table} ENABLE ROW LEVEL SECURITY")
     register.run(f"CREATE POLICY visible ON {register.table} USING (secret = 0)")
     source = register.open(user="restricted", allow_row_security=True)
-    assert register.is_scanned(source, NORMALIZED, "AK77")
-    assert str(source.suggest_index(NORMALIZED)).startswith("Row-level security")
+    assert not register.is_scanned(source, RESIDENT, "AK77")
 
 
 @on("postgres")
 def test_no_sql_is_printed_if_the_types_prevent_an_index(register: Register) -> None:
-    register.create("text PRIMARY KEY", NUMBERS)
+    register.create("jsonb PRIMARY KEY", NUMBERS)
     source = register.open()
-    assert register.is_scanned(source, INTEGER, 77)
-    assert str(source.suggest_index(INTEGER)).startswith("No index can serve")
+    assert register.is_scanned(source, LOCAL, "77")
+    assert str(source.suggest_index(LOCAL)).startswith("No index can serve")
 
 
 @on("sqlite")
 def test_small_table_needs_no_index(register: Register) -> None:
     register.create("text", CODES[1:])
-    assert register.open().suggest_index(NORMALIZED) is None
+    assert register.open().suggest_index(RESIDENT) is None
 
 
 @on("sqlite")
 def test_identifier_with_a_null_character_is_found(register: Register) -> None:
     register.create("text", CODES)
     register.run(f"INSERT INTO {register.table} VALUES ('a' || char(0) || 'é1', 0)")
-    assert look_up(register.open(), NORMALIZED, "A\0é1") == ["A\0é1"]
+    assert look_up(register.open(), LOCAL, "a\0é1") == ["a\0é1"]
 
 
 @on("mariadb")
@@ -383,9 +314,9 @@ def test_sql_mode_of_the_server_is_irrelevant(register: Register, mode: str) -> 
     )
     register.run(f"SET GLOBAL sql_mode = '{mode}', SESSION sql_mode = '{mode}'")
     source = register.open()
-    assert look_up(source, NORMALIZED, "é") == ["é"]
-    check_advice(register, source, NORMALIZED, "AK78")
+    assert look_up(source, LOCAL, "é") == ["é"]
+    check_advice(register, source, RESIDENT, "AK78")
     register.run("FLUSH TABLES")
-    assert not register.is_scanned(source, NORMALIZED, "AK77")
-    assert len(look_up(source, NORMALIZED, "AK77")) == len(SPELLINGS)
-    assert look_up(source, NORMALIZED, "é") == ["é"]
+    assert not register.is_scanned(source, RESIDENT, "AK77")
+    assert len(look_up(source, RESIDENT, "AK77")) == len(SPELLINGS)
+    assert look_up(source, LOCAL, "é") == ["é"]

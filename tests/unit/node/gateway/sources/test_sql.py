@@ -199,7 +199,7 @@ def test_invalid_value_is_reported_with_row_key_for_any_query(
             "CREATE VIEW seen AS SELECT * FROM keyed"
         )
     url = f"sqlite:///{tmp_path / 'r.db'}"
-    person = SourceField("name", "text", is_subject=True)
+    person = SourceField("name", "text", "local")
     for table, fields, row in (
         ("keyed", [AGE], "the row with town = 2, id = 7"),
         ("seen", [AGE, person], "the row with name = Zoe"),
@@ -397,7 +397,7 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
         *((NAME, text) for text in ("王", "7", "")),
         *[(AGE, 1), (AMOUNT, "1.5"), (DAY, "2024-01-31"), (SourceField("b", "boolean"), True)],
         (SourceField("at", "timestamp"), "2024-01-31T08:15:00+00:00"),
-        (SourceField("id", "text", True, ("trim",)), "A1"),
+        (SourceField("id", "text", "local"), "71"),
     ]
     left = r"(t\.c|rtrim\(t\.c\))"
     term = rf"(0 = 1|{left} ([<>=]+ \?|IN \(\?(, \?){{,999}}\)|BETWEEN \? AND \?))"

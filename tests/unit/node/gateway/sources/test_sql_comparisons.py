@@ -14,14 +14,13 @@ from sqlalchemy import create_engine
 from support.databases import mariadb, mysql, postgres
 
 from contracts.catalogue import Query, SourceField, parse_query
-from node.gateway.drafting.datasets import find_spelling_problems
 from node.gateway.sources.base import Notations, Source, SourceDataError
 from node.gateway.sources.export import write_export
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.sql import SqlSource
 
 ID = SourceField("id", "integer")
-CODE = SourceField("v", "text", is_subject=True)
+CODE = SourceField("v", "text", "local")
 UUID = "6f1e7a52-0000-4000-8000-00000000000a"
 
 POSTGRESQL_TYPES = """
@@ -31,21 +30,21 @@ CREATE DOMAIN email AS extensions.citext CHECK (length(VALUE) > 5);
 CREATE DOMAIN code AS text COLLATE blind;
 CREATE DOMAIN guid AS uuid;
 """
-MYSQL_COLUMNS = {
-    "varchar(40) COLLATE utf8mb4_general_ci": True,
-    "char(40) CHARACTER SET latin1": True,
-    "text CHARACTER SET utf16": True,
-    "varchar(40) COLLATE utf8mb4_bin": False,
-    "varchar(40) COLLATE latin1_general_cs": False,
-}
-IGNORES_CASE = {
-    "sqlite": {"text COLLATE NOCASE": True, "COLLATE NOCASE": True, "text": False},
-    "postgresql": {
-        **dict.fromkeys(["extensions.citext", "email", "code", "uuid", "guid"], True),
-        **dict.fromkeys(["varchar(40) COLLATE blind", "char(40) COLLATE blind"], True),
-        **dict.fromkeys(["text", 'text COLLATE "und-x-icu"', "xml"], False),
-    },
-    "mariadb": MYSQL_COLUMNS | {"uuid": True},
+MYSQL_COLUMNS = [
+    "varchar(40) COLLATE utf8mb4_general_ci",
+    "char(40) CHARACTER SET latin1",
+    "text CHARACTER SET utf16",
+    "varchar(40) COLLATE utf8mb4_bin",
+    "varchar(40) COLLATE latin1_general_cs",
+]
+TEXT_COLUMNS = {
+    "sqlite": ["text COLLATE NOCASE", "COLLATE NOCASE", "text"],
+    "postgresql": [
+        *("extensions.citext", "email", "code", "uuid", "guid"),
+        *("varchar(40) COLLATE blind", "char(40) COLLATE blind"),
+        *("text", 'text COLLATE "und-x-icu"', "xml"),
+    ],
+    "mariadb": [*MYSQL_COLUMNS, "uuid"],
     "mysql": MYSQL_COLUMNS,
 }
 
@@ -127,32 +126,14 @@ def where(field: SourceField, operand: object, **more: int) -> Query:
 
 
 @pytest.mark.parametrize("suffix", ["", "_view"])
-@pytest.mark.parametrize("rows", [[], [f"'{UUID}'"]], ids=["empty", "one case"])
-def test_column_that_ignores_case_needs_a_normalization(
-    database: Database, suffix: str, rows: list[str]
-) -> None:
-    for declared, ignores_case in IGNORES_CASE[database.kind].items():
-        with database.open(database.create_table(declared, *rows) + suffix) as source:
-            problems = find_spelling_problems(source, CODE._replace(normalization=("trim",)))
-            assert ["ignores case" in each for each in problems] == [True] * ignores_case, declared
-
-
-@pytest.mark.parametrize("step", ["uppercase", "lowercase"])
-def test_normalized_lookup_finds_either_case(database: Database, step: Any) -> None:
-    field = CODE._replace(normalization=(step,))
-    for declared in IGNORES_CASE[database.kind]:
+def test_collation_does_not_change_whom_a_lookup_finds(database: Database, suffix: str) -> None:
+    resident = SourceField("v", "text", "resident", ("[0-9A-F-]{36}",))
+    for declared in TEXT_COLUMNS[database.kind]:
         table = database.create_table(declared, f"'{UUID}'", f"'{UUID.upper()}'")
-        with database.open(table) as source:
-            assert find_spelling_problems(source, field) == []
-            for spelling in (UUID, UUID.upper()):
-                assert read(source, where(field, spelling)) == [0, 1], declared
-
-
-def test_letters_that_no_normalization_converts_are_reported(database: Database) -> None:
-    declared = next(iter(IGNORES_CASE[database.kind]))
-    with database.open(database.create_table(declared, "'Ä1'")) as source:
-        [problem] = find_spelling_problems(source, CODE._replace(normalization=("uppercase",)))
-    assert "A to Z" in problem
+        with database.open(table + suffix) as source:
+            assert read(source, where(resident, UUID.upper())) == [0, 1], declared
+            exact = [0, 1] if declared in ("uuid", "guid") else [0]
+            assert read(source, where(CODE, UUID)) == exact, declared
 
 
 NULL_CASES = pytest.mark.parametrize(

@@ -1,0 +1,91 @@
+"""Reads the cells of subject fields, and lists the cells that a lookup searches for.
+
+1. A subject field is text. A stored whole number is read as its digits.
+2. A resident number is read in its official spelling (`common.identifiers`). A cell that is none
+   stays as stored. It causes no error, because that would reveal a row that a filter hides.
+3. A local number is read and compared as stored.
+4. A numeric column cannot tell 007 from 7. So a lookup of 007 is refused, unless it is a resident
+   number whose zeros rule 2 restores.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from decimal import Decimal
+
+from common.identifiers import NumberFormat
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField
+from node.gateway.sources.coercion import NUMBER_PATTERN
+
+EXACT_FLOAT_MAX = 2**53 - 1
+"""The largest 64-bit float that stands for only one whole number."""
+
+UNSUITABLE_TYPE = "has a type that cannot hold identifiers exactly; store them as text or integers"
+"""The problem with a column such as one of 32-bit floats, which round 16777217 to 16777216."""
+
+_INTEGER = re.compile("0|-?[1-9][0-9]{0,64}")  # MariaDB truncates a longer operand
+
+
+class ZeroFilled(str):
+    """An integer that MariaDB has padded to its column's width, which may exceed the number's."""
+
+
+def read_whole_number(raw: object) -> object:
+    """Return the digits of a decimal or float that is exactly a whole number, and else `raw`."""
+    if not isinstance(raw, float | Decimal):
+        return raw
+    number = Decimal(raw)
+    if not number.is_finite() or number != number.to_integral_value():
+        return raw
+    may_be_rounded = isinstance(raw, float) or "E+" in str(raw)
+    if may_be_rounded and number.copy_abs() > EXACT_FLOAT_MAX:
+        return raw
+    return f"{number.to_integral_value():f}" if number else "0"
+
+
+def read_resident_number(number_format: NumberFormat, raw: object) -> str:
+    """Return the official spelling of a cell that is not null, or else the cell as text."""
+    if isinstance(raw, ZeroFilled) and not number_format.is_official(raw):
+        raw = int(raw)
+    if not isinstance(raw, bytes):
+        raw = str(read_whole_number(raw)).encode(errors="backslashreplace")  # for lone surrogates
+    text = raw.decode(errors="backslashreplace")
+    return number_format.parse(text) or text
+
+
+def expand_spellings(condition: Condition, spelling: str) -> Condition:
+    """Convert a lookup of resident numbers to one of their stored spellings. Keep any other."""
+    if not condition.field.patterns:
+        return condition
+    number_format = NumberFormat(condition.field.patterns, spelling)
+    stored = [text for each in condition.operands for text in number_format.list_spellings(each)]
+    return Condition(condition.field, "in", tuple(stored))
+
+
+def select_integers(identifiers: Iterable[str]) -> list[int]:
+    """Return the numbers whose digits are exactly one of the identifiers."""
+    return [int(each) for each in identifiers if _INTEGER.fullmatch(each)]
+
+
+def to_integer(field: SourceField, identifier: str) -> int | None:
+    """Return the number that is read as this identifier, or None if there is none."""
+    stored = expand_spellings(Condition(field, "=", identifier), spelling="")
+    return next(iter(select_integers([identifier, *stored.operands])), None)
+
+
+def check_numeric_lookups(query: Query, is_numeric: Callable[[SourceField], bool]) -> None:
+    """Raise QueryRefused under rule 4. `is_numeric` is called only if the outcome depends on it."""
+    for condition in naming_conditions(query):
+        field = condition.field
+        numbers = [each for each in condition.operands if re.fullmatch(NUMBER_PATTERN, each)]
+        if any(to_integer(field, each) is None for each in numbers) and is_numeric(field):
+            raise create_numeric_refusal(field)
+
+
+def create_numeric_refusal(field: SourceField) -> QueryRefused:
+    """Return the error for an identifier that `to_integer` cannot convert."""
+    if field.patterns:
+        remedy = "which cannot represent this resident number; ask the provider to store it as text"
+    else:
+        remedy = "so write only its digits, without leading zeros"
+    return QueryRefused(f"the source stores {field.name} as a number, {remedy}")
