@@ -47,6 +47,7 @@ if [ "${1:-}" = interop ]; then
     need mvn maven
     need go golang-go
     need pgbouncer pgbouncer
+    need pgpool pgpool2
     # Firebird's embedded engine, without a service. The package's name contains its version.
     need_file '/usr/lib/*/firebird/*/plugins/libEngine*.so' '^firebird[0-9.]+-server-core$'
     need_file '/usr/lib/*/libfbclient.so.2' libfbclient2

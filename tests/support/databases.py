@@ -2,6 +2,7 @@
 
 import getpass
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -162,16 +163,58 @@ def pgbouncer(url: str) -> Iterator[str]:
             ["pgbouncer", "-q", "-u", "postgres", directory / "pgbouncer.ini"]
         )
         try:
-            deadline = time.monotonic() + STARTUP_TIMEOUT_S
-            while True:
-                with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-                    break
-                assert server.poll() is None and time.monotonic() < deadline
-                time.sleep(0.05)
+            _wait_for_port(server, port)
             yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
         finally:
             server.kill()
             server.wait()
+
+
+@contextmanager
+def pgpool(primary: str, standby: str, **more: str) -> Iterator[str]:
+    """Run Pgpool-II, which sends every read that it can to the standby, and yield its URL."""
+    needs_tool("pgpool")
+    with _temporary_directory("postgres") as directory:
+        port, control_port = free_ports(2)
+        settings = {
+            "backend_clustering_mode": "streaming_replication",
+            **dict.fromkeys(["listen_addresses", "pcp_listen_addresses"], "127.0.0.1"),
+            **dict.fromkeys(
+                ["socket_dir", "pcp_socket_dir", "logdir", "memqcache_oiddir"], directory
+            ),
+            "port": port,
+            "pcp_port": control_port,
+            "pid_file_name": directory / "pid",
+            "num_init_children": 8,
+            "pool_passwd": "",
+            "sr_check_user": "postgres",
+            **more,
+        }
+        for number, url in enumerate([primary, standby]):
+            settings[f"backend_hostname{number}"] = "127.0.0.1"
+            settings[f"backend_port{number}"] = urlsplit(url).port
+            settings[f"backend_weight{number}"] = number
+        config, users = directory / "pgpool.conf", directory / "pcp.conf"
+        config.write_text("".join(f"{name} = '{value}'\n" for name, value in settings.items()))
+        users.touch()
+        server = subprocess.Popen(
+            ["pgpool", "-n", "-f", config, "-F", users], user="postgres", cwd=directory
+        )
+        try:
+            _wait_for_port(server, port)
+            yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
+        finally:
+            server.send_signal(signal.SIGINT)  # also ends its child processes
+            server.wait()
+
+
+def _wait_for_port(server: subprocess.Popen[bytes], port: int) -> None:
+    deadline = time.monotonic() + STARTUP_TIMEOUT_S
+    while True:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+            return
+        assert server.poll() is None and time.monotonic() < deadline
+        time.sleep(0.05)
 
 
 @contextmanager

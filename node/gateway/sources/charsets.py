@@ -46,6 +46,9 @@ UNICODE = Charset("utf-8")
 UNKNOWN = Charset("ascii", uncertain="[^\0-\x7f\u037e\u1fef\u212a]")
 """Any other legacy character set. None has Unicode's duplicates of ASCII, like the Kelvin sign."""
 
+UNDECLARED = Charset("utf-8", uncertain=UNKNOWN.uncertain)
+"""The database does not say how text is encoded, so only the node can compare non-ASCII text."""
+
 MYSQL: Mapping[str, Charset] = {
     **dict.fromkeys(["utf8mb4", "utf16", "utf16le", "utf32", "gb18030"], UNICODE),
     **dict.fromkeys(["utf8", "utf8mb3", "ucs2"], Charset("utf-8", excluded="[^\0-\uffff]")),
@@ -59,7 +62,7 @@ MYSQL: Mapping[str, Charset] = {
 
 POSTGRESQL: Mapping[str, Charset] = {
     "UTF8": UNICODE,
-    "SQL_ASCII": UNICODE,  # it stores any bytes, and refuses to send those that are not UTF-8
+    "SQL_ASCII": UNDECLARED,  # it stores any bytes, and refuses to send those that are not UTF-8
     "EUC_CN": Charset("gb2312"),
     **{f"LATIN{number}": Charset(f"latin{number}") for number in range(1, 11)},
     **{f"WIN{number}": Charset(f"cp{number}") for number in range(1250, 1259)},

@@ -272,7 +272,7 @@ class SqlSource(Source):
         """Return the first value of a statement without parameters, or None if it has no row."""
         text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
         parameters: object = () if self._engine.dialect.positional else {}
-        probe = Select(text, parameters, self._quoted_table(), PROBE_TIMEOUT_S)
+        probe = Select(text, parameters, PROBE_TIMEOUT_S)
         with self._translate_errors(), self._driver.execute(probe) as rows:
             return next((row[0] for row in rows), None)
 
@@ -385,7 +385,6 @@ class SqlSource(Source):
         return Select(
             statement.text,
             statement.bind(predicates, limit),
-            self._quoted_table(),
             timeout_s,
             table.is_computed,
             _CANCELLED.get(),
@@ -429,10 +428,6 @@ class SqlSource(Source):
             sqlalchemy.column(n) for n in dict.fromkeys(names)
         ]
         return sqlalchemy.table(self._table_name, *columns, schema=self._schema)
-
-    def _quoted_table(self) -> str:
-        quote = self._engine.dialect.identifier_preparer.quote
-        return ".".join(quote(name) for name in (self._schema, self._table_name) if name)
 
     @contextmanager
     def _translate_errors(self, *, reads_rows: bool = True) -> Iterator[None]:

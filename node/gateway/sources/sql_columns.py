@@ -14,7 +14,6 @@ from typing import Any, Literal
 
 import sqlalchemy
 from sqlalchemy import exc, types
-from sqlalchemy.dialects import postgresql
 
 from contracts.catalogue import FieldType, SourceField
 from node.gateway.sources import charsets
@@ -78,11 +77,52 @@ MYSQL_KINDS: Mapping[str, ColumnKind] = {
 }
 """The kind of each MariaDB type. Unlisted types are `other`."""
 
+POSTGRESQL_KINDS: Mapping[str, ColumnKind] = {
+    **dict.fromkeys(["int2", "int4", "int8"], "integer"),
+    **dict.fromkeys(["text", "varchar", "name", "citext"], "text"),
+    **dict.fromkeys(["float4", "float8"], "float"),
+    "bpchar": "padded",
+    "numeric": "decimal",
+    "bool": "boolean",
+    "date": "date",
+    "timestamp": "naive",
+    "timestamptz": "zoned",
+    "uuid": "uuid",
+}
+"""The kind of each PostgreSQL base type. Unlisted types are `other`, and compared as printed."""
+
+_POSTGRESQL_RELATIONS = """
+    SELECT relname, pg_class.oid FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE nspname = %(schema)s AND relkind IN ('r', 'p', 'f', 'v', 'm')"""
+
+# The recursion replaces each domain by its base type. Anybody can call an enum `date`, so only the
+# names of base types count.
+_POSTGRESQL_COLUMNS = f"""
+    WITH RECURSIVE resolved AS (
+        SELECT attrelid, attnum, attname, atttypid, atttypmod
+        FROM pg_attribute JOIN ({_POSTGRESQL_RELATIONS}) AS relation ON relation.oid = attrelid
+        WHERE relname = %(name)s AND attnum > 0 AND NOT attisdropped
+        UNION ALL
+        SELECT attrelid, attnum, attname, typbasetype, typtypmod
+        FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype = 'd'
+    )
+    SELECT
+        attname AS name,
+        CASE WHEN typtype = 'b' AND (typnamespace = 'pg_catalog'::regnamespace OR typcategory = 'S')
+            THEN typname END AS base_type,
+        CASE typcategory WHEN 'A' THEN 'array' WHEN 'E' THEN 'enum'
+            ELSE format_type(atttypid, atttypmod) END AS declared,
+        EXISTS (
+            SELECT FROM pg_constraint
+            WHERE conrelid = attrelid AND contype = 'p' AND attnum = ANY (conkey)
+        ) AS is_key,
+        current_setting('server_encoding') AS encoding
+    FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype != 'd' ORDER BY attnum
+"""  # noqa: S608
+
 
 def classify_type(dialect: str, declared: Any) -> ColumnKind:
-    """Classify a SQLAlchemy column type."""
-    while isinstance(declared, postgresql.DOMAIN):
-        declared = declared.data_type
+    """Classify a SQLAlchemy column type, for a database whose catalogue the node does not read."""
     if dialect == "sqlite":
         is_integer = isinstance(declared, types.Integer)
         return (
@@ -94,8 +134,7 @@ def classify_type(dialect: str, declared: Any) -> ColumnKind:
         case types.FLOAT() if dialect == "firebird":
             return "single"
         case types.Float():
-            is_single = isinstance(declared, types.REAL) and dialect != "postgresql"
-            return "single" if is_single else "float"
+            return "single" if isinstance(declared, types.REAL) else "float"
         case types.Numeric():
             return "decimal"
         case types.Boolean():
@@ -110,7 +149,7 @@ def classify_type(dialect: str, declared: Any) -> ColumnKind:
             return "other"
         case types.CHAR() | types.NCHAR():
             return "padded"
-        case types.Text() if dialect != "postgresql":
+        case types.Text():
             return "long"
         case types.String():
             return "text"
@@ -147,64 +186,79 @@ def reflect_table(
         TableNotFound: The table does not exist.
         SQLAlchemyError: The database reported an error.
     """
+    try:
+        if dialect == "postgresql":
+            return _reflect_postgresql_table(connection, name, schema)
+        if dialect == "mysql":
+            return _reflect_mysql_table(connection, name, schema)
+        return _reflect_other_table(dialect, connection, name, schema)
+    except exc.NoSuchTableError:
+        if dialect == "mysql" and not (schema or connection.dialect.default_schema_name):
+            raise TableNotFound(f"{source}: the URL must end with a database's name") from None
+        known = _list_tables(dialect, connection, schema)
+        error = not_found_error(source, "table", name, known)
+        hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
+        if dialect == "mysql":
+            hint += " (the database also hides a table on which the node lacks SELECT)"
+        raise TableNotFound(f"{error}{hint}", sorted(known)) from None
+
+
+def _list_tables(dialect: str, connection: sqlalchemy.Connection, schema: str | None) -> list[str]:
+    if dialect == "postgresql":
+        return list(connection.exec_driver_sql(_POSTGRESQL_RELATIONS, {"schema": schema}).scalars())
+    inspector = sqlalchemy.inspect(connection)
+    return inspector.get_table_names(schema) + inspector.get_view_names(schema)
+
+
+def _reflect_other_table(
+    dialect: str, connection: sqlalchemy.Connection, name: str, schema: str | None
+) -> Table:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
         inspector = sqlalchemy.inspect(connection)
-        try:
-            if dialect == "mysql":
-                return _reflect_mysql_table(connection, name, schema)
-            reflected = inspector.get_columns(name, schema=schema)
-            key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
-        except exc.NoSuchTableError:
-            if dialect == "mysql" and not (schema or inspector.default_schema_name):
-                raise TableNotFound(f"{source}: the URL must end with a database's name") from None
-            known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
-            error = not_found_error(source, "table", name, known)
-            hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
-            if dialect == "mysql":
-                hint += " (the database also hides a table on which the node lacks SELECT)"
-            raise TableNotFound(f"{error}{hint}", sorted(known)) from None
-        is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
-        kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
-        by_column = {column["name"]: _get_charset(dialect, column["type"]) for column in reflected}
-        if dialect == "postgresql":
-            (encoding,) = connection.exec_driver_sql("SHOW server_encoding").one()
-            by_column = dict.fromkeys(kinds, charsets.POSTGRESQL.get(encoding, charsets.UNKNOWN))
-            kinds |= _reflect_domains(connection, name, schema)
-    columns = tuple(
-        Column(
-            column["name"],
-            FIELD_TYPES.get(kinds[column["name"]]),
-            str(column["type"]),
-            column["name"] in key,
-        )
-        for column in reflected
-    )
-    if is_untyped:  # a view's column types come from its first SELECT; the others may differ
+        reflected = {each["name"]: each["type"] for each in inspector.get_columns(name, schema)}
+        key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
+    kinds, by_column, columns = {}, {}, []
+    for column, declared in reflected.items():
+        kinds[column] = classify_type(dialect, declared)
+        by_column[column] = get_charset(dialect, declared)
+        columns.append(Column(column, FIELD_TYPES.get(kinds[column]), str(declared), column in key))
+    if dialect == "sqlite" and not _is_stored_in_sqlite(connection, name):
         kinds = dict.fromkeys(kinds, "other")
-    return Table(time.monotonic(), columns, kinds, by_column)
+    return Table(time.monotonic(), tuple(columns), kinds, by_column)
 
 
-def _get_charset(dialect: str, declared: Any) -> Charset:
-    is_legacy = dialect == "firebird" and getattr(declared, "charset", None) != "UTF8"
-    return charsets.UNKNOWN if is_legacy else charsets.UNICODE
-
-
-def _reflect_domains(
-    connection: sqlalchemy.Connection, name: str, schema: str | None
-) -> dict[str, ColumnKind]:
-    """Classify the columns of those PostgreSQL domains that SQLAlchemy may misread.
-
-    It ignores whatever follows a modifier, as in `timestamp(3) with time zone` or `char(2)[]`.
-    """
-    by_function: dict[str, ColumnKind] = {"timestamptz_out": "zoned", "array_out": "other"}
-    rows = connection.exec_driver_sql(
-        "SELECT attname, typoutput::text FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid"
-        " WHERE typtype = 'd'"
-        " AND attrelid = to_regclass(quote_ident(%s) || '.' || quote_ident(%s))",
-        (schema, name),
+def _is_stored_in_sqlite(connection: sqlalchemy.Connection, name: str) -> bool:
+    """Return False for views and virtual tables, whose values need not have the declared types."""
+    found = connection.exec_driver_sql(
+        "SELECT 1 FROM sqlite_master WHERE name = :name COLLATE NOCASE AND rootpage > 0",
+        {"name": name},
     )
-    return {column: by_function[output] for column, output in rows if output in by_function}
+    return found.first() is not None
+
+
+def get_charset(dialect: str, declared: Any) -> Charset:
+    """Return the character set of a SQLAlchemy column type. See `classify_type`."""
+    if dialect == "firebird":
+        is_unicode = getattr(declared, "charset", None) == "UTF8"
+        return charsets.UNICODE if is_unicode else charsets.UNKNOWN
+    return charsets.UNICODE if dialect == "sqlite" else charsets.UNDECLARED
+
+
+def _reflect_postgresql_table(
+    connection: sqlalchemy.Connection, name: str, schema: str | None
+) -> Table:
+    """Read the catalogue. SQLAlchemy would parse the types' printed names, and misread some."""
+    rows = connection.exec_driver_sql(_POSTGRESQL_COLUMNS, {"name": name, "schema": schema}).all()
+    if not rows:
+        raise exc.NoSuchTableError(name)
+    kinds = {row.name: POSTGRESQL_KINDS.get(row.base_type, "other") for row in rows}
+    columns = tuple(
+        Column(row.name, FIELD_TYPES.get(kinds[row.name]), row.declared.upper(), row.is_key)
+        for row in rows
+    )
+    charset = charsets.POSTGRESQL.get(rows[0].encoding, charsets.UNKNOWN)
+    return Table(time.monotonic(), columns, kinds, dict.fromkeys(kinds, charset))
 
 
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
@@ -275,12 +329,12 @@ def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str |
     if kind in ("text", "padded"):
         return "VARCHAR"
     match field.type, kind:
-        case "text", "uuid" | "other" if column.native not in ("BYTEA", "OID", "DOMAIN"):
+        case "text", "uuid" | "other" if column.native not in ("BYTEA", "OID"):
             return "VARCHAR"
         case "integer" | "decimal" | "boolean" | "text", "integer":
             return "BIGINT"
         case "integer" | "decimal", "decimal":
-            digits = re.fullmatch(r"NUMERIC\((\d+), (\d+)\)", column.native)
+            digits = re.fullmatch(r"NUMERIC\((\d+),(\d+)\)", column.native)
             if digits and int(digits[2]) <= int(digits[1]) <= 38:
                 return f"DECIMAL({digits[1]},{digits[2]})"
             return "DECIMAL(38,18)"

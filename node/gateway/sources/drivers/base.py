@@ -35,14 +35,12 @@ class Select:
 
     Attributes:
         parameters: By name or by position, as the database's library expects them.
-        table: The quoted and qualified name of the table or view that it reads.
         is_computed: See `sql_columns.Table`.
         cancelled: Interrupts the statement when it is set.
     """
 
     text: str
     parameters: Any
-    table: str
     timeout_s: float
     is_computed: bool = False
     cancelled: threading.Event | None = None

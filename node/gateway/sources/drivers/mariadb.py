@@ -42,6 +42,9 @@ _SETTINGS = (
 )
 """Overrides for the variables that change a result. The time zone stays: views may depend on it."""
 
+_NO_PUSHDOWN = "optimizer_switch = 'condition_pushdown_for_derived=off'"
+_COLLATION_ERRORS = frozenset([1267, 1270, 1271])
+
 _DEPRECATION_WARNINGS = frozenset([1287, 1681, 3090, 3135, 3719, 3720, 3778])
 """MySQL's warnings about features that it will change, such as `utf8mb3` in a view.
 
@@ -85,7 +88,7 @@ class MariadbDriver(Driver):
             try:
                 cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
                 cursor.execute("START TRANSACTION")
-                cursor.execute(_render(select, cursor))
+                _run(select, cursor)
                 yield cursor
                 # Warnings follow the last row, but only computed values cause them.
                 self._skip_rows(cursor, to_end=select.is_computed)
@@ -148,7 +151,25 @@ def _connect(dialect: Any, _: object, arguments: Any, options: dict[str, Any]) -
         raise OperationalError(CR.CR_CONN_HOST_ERROR, detail) from None
 
 
-def _render(select: Select, cursor: Any) -> str:
+def _run(select: Select, cursor: Any) -> None:
+    """Start a statement, also on a view that unites columns of different character sets.
+
+    MariaDB copies conditions into each branch of a UNION, and fails if a branch cannot store an
+    operand. No catalogue shows the branches, and without the copies no index is used.
+    """
+    try:
+        cursor.execute(_render(select, cursor))
+    except MySQLError as error:
+        if error.args[0] not in _COLLATION_ERRORS or not _is_mariadb(cursor):
+            raise
+        cursor.execute(_render(select, cursor, _NO_PUSHDOWN))
+
+
+def _is_mariadb(cursor: Any) -> bool:
+    return "MariaDB" in cursor.connection.get_server_info()
+
+
+def _render(select: Select, cursor: Any, *more_settings: str) -> str:
     """Return the statement with its parameters and with settings that apply only to it.
 
     The session's `sql_mode` still governs parsing, and may change the meaning of backslashes and
@@ -163,8 +184,8 @@ def _render(select: Select, cursor: Any) -> str:
         for name, value in select.parameters.items()
     }
     lock_wait_s = min(max(1, int(LOCK_TIMEOUT_RATIO * select.timeout_s)), LOCK_WAIT_S_MAX)
-    settings = (*_SETTINGS, f"lock_wait_timeout = {lock_wait_s}")
-    if "MariaDB" in cursor.connection.get_server_info():
+    settings = (*_SETTINGS, *more_settings, f"lock_wait_timeout = {lock_wait_s}")
+    if _is_mariadb(cursor):
         limit = f"max_statement_time = {max(select.timeout_s, 0.001):.3f}"
         return f"SET STATEMENT {', '.join(settings)}, sql_notes = 0, {limit} FOR {text}"
     hints = " ".join(f"SET_VAR({setting})" for setting in settings)

@@ -3,7 +3,7 @@
 A lookup takes three round trips, and leaves nothing in the session, which PgBouncer may share:
 
 1. BEGIN and the settings. They also show that the pooled connection still works.
-2. The table's lock, the cursor and its first page, in pipeline mode.
+2. The locks, the cursor and its first page, in pipeline mode.
 3. ROLLBACK, which closes the cursor, and the end of the pipeline.
 
 Values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...) are loaded in
@@ -75,6 +75,9 @@ _NATIVE_TYPES = frozenset(
 )
 """PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
 
+_NO_TRANSACTION = "25P01"
+"""The warning of a standby to which Pgpool-II has sent only the ROLLBACK."""
+
 _INVALID_HOSTS = "write the URL's hosts as in postgresql://user@db1:5432,[2001:db8::2]:5432/name"
 
 _TEXT_OIDS = [
@@ -117,10 +120,15 @@ class PostgresqlDriver(Driver):
         }
         hosts = ",".join(url.normalized_query.get("host", ())).split(",")
         timeout_s = len(hosts) * get_connect_timeout_s(url)
-        super().__init__(url, password, connect_timeout_s=timeout_s, connect_args=options)
+        super().__init__(
+            url,
+            password,
+            connect_timeout_s=timeout_s,
+            connect_args=options,
+            use_native_hstore=False,
+        )
         sqlalchemy.event.listen(self.engine, "do_connect", self._open_connection)
         sqlalchemy.event.listen(self.engine, "connect", _register_text_loaders)
-        sqlalchemy.event.listen(self.engine, "before_cursor_execute", _restore_loaders)
         self._silent_until_s: dict[str, float] = {}
         self._source = source
         self._settings = {**_SETTINGS, "row_security": "on" if allow_row_security else "off"}
@@ -158,7 +166,7 @@ class PostgresqlDriver(Driver):
         # Pages are fetched before the pipeline's Sync is queued. Otherwise psycopg would wait for
         # its result too, and discard the error with which the server has ended the session.
         with self._reject_warnings(select) as native, _pipeline(native):
-            _lock_table(native, select)
+            _take_locks(native, select)
             native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
             pages = fetch_pages(lambda count: native.execute(f"FETCH {count} FROM rows").fetchall())
             yield chain.from_iterable(pages)
@@ -166,10 +174,12 @@ class PostgresqlDriver(Driver):
 
     def copy(self, select: Select) -> Generator[bytes, None, None]:
         """See `Driver.copy`."""
-        statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv)"
+        # Pgpool-II would send COPY alone to a standby, which lacks the transaction's settings. It
+        # sends several statements to the primary, and CLOSE fails anywhere else.
+        statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv); CLOSE locks"
         deadline_s = time.monotonic() + select.timeout_s + 1.0
         with self._reject_warnings(select) as native, psycopg.ClientCursor(native) as cursor:
-            _lock_table(native, select)
+            _take_locks(native, select)
             with cursor.copy(cursor.mogrify(statement, select.parameters)):
                 native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
                 yield from _read_copy(native.pgconn, deadline_s)
@@ -180,7 +190,7 @@ class PostgresqlDriver(Driver):
         warning_codes: set[str] = set()
 
         def on_notice(notice: psycopg.errors.Diagnostic) -> None:
-            if notice.severity_nonlocalized == "WARNING":
+            if notice.severity_nonlocalized == "WARNING" and notice.sqlstate != _NO_TRANSACTION:
                 warning_codes.add(str(notice.sqlstate))
 
         with self._connect(select) as connection:
@@ -232,13 +242,13 @@ def _pipeline(native: Any) -> Iterator[None]:
         raise
 
 
-def _lock_table(native: Any, select: Select) -> None:
-    """Take the locks that a statement needs.
+def _take_locks(native: Any, select: Select) -> None:
+    """Take the locks that a statement needs by planning it, which skips unneeded partitions.
 
     COPY and cursors take their snapshot before they wait for locks. A table that is reloaded with
     TRUNCATE meanwhile would appear empty.
     """
-    native.execute(f"SELECT FROM {select.table} LIMIT 0", ())
+    native.execute(f"DECLARE locks CURSOR FOR {select.text}", select.parameters)
 
 
 def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:
@@ -281,7 +291,8 @@ def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:
             if (result := connection.get_result()) is None:
                 break
             results.append(result)
-    _check_result(results[0])
+    for result in results:
+        _check_result(result)
     yield bytes(chunk)
 
 
@@ -351,10 +362,3 @@ def _format_address(attempt: dict[str, Any]) -> str:
 def _register_text_loaders(native: Any, _: object) -> None:
     for oid in _TEXT_OIDS:
         native.adapters.register_loader(oid, TextLoader)
-
-
-def _restore_loaders(_: object, cursor: Any, *__: object) -> None:
-    """Give SQLAlchemy's statements, which read the schema, the arrays and JSON that it expects."""
-    for oid in _TEXT_OIDS:
-        if loader := psycopg.adapters.get_loader(oid, pq.Format.TEXT):
-            cursor.adapters.register_loader(oid, loader)

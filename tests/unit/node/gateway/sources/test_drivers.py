@@ -300,6 +300,69 @@ def test_table_that_is_being_reloaded_does_not_appear_empty(
         assert as_csv(rows.result()) == [("1",)]
 
 
+@pytest.mark.parametrize("attempt", [read, export])
+def test_read_waits_only_for_the_partitions_that_it_needs(
+    postgresql: Database, attempt: Callable[..., list[Any]]
+) -> None:
+    postgresql.run(
+        "DROP TABLE IF EXISTS payments CASCADE;"
+        "CREATE TABLE payments (id int PRIMARY KEY, name text) PARTITION BY LIST (id);"
+        "CREATE TABLE payments_1 PARTITION OF payments FOR VALUES IN (1);"
+        "CREATE TABLE payments_2 PARTITION OF payments FOR VALUES IN (2);"
+        # The planner removes this join from a statement that does not select `name`.
+        "CREATE VIEW payers AS SELECT * FROM generate_series(1, 2) id LEFT JOIN payments USING (id)"
+    )
+    with (
+        postgresql.source("payers") as source,
+        ThreadPoolExecutor(1) as threads,
+        psycopg.connect(postgresql.url) as administrator,
+        psycopg.connect(postgresql.url) as loader,
+    ):
+        administrator.execute("LOCK payments_1")
+        loader.execute("TRUNCATE payments_2; INSERT INTO payments_2 VALUES (2, 'Ada')")
+        rows = threads.submit(attempt, source, [NAME], Condition(ID, "=", 2))
+        awaited = postgresql.wait_for("SELECT relation::regclass FROM pg_locks WHERE NOT granted")
+        assert awaited == [("payments_2",)]
+        loader.commit()
+        assert rows.result() == [("Ada",)]
+
+
+@pytest.mark.interop
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"allow_sql_comments": "on", "disable_load_balance_on_write": "off"},
+        {"statement_level_load_balance": "on", "memory_cache_enabled": "on"},
+    ],
+)
+def test_pgpool_sends_no_read_to_a_standby(postgresql: Database, settings: dict[str, str]) -> None:
+    postgresql.run(
+        "DROP TABLE IF EXISTS balanced; DROP ROLE IF EXISTS clerk; CREATE ROLE clerk LOGIN;"
+        "CREATE TABLE balanced (id int, name text); GRANT SELECT ON balanced TO clerk"
+    )
+    with (
+        databases.postgres(standby_of=postgresql.url) as standby_url,
+        connect(standby_url) as standby,
+        databases.pgpool(postgresql.url, standby_url, **settings) as url,
+        connect(url) as pooler,
+        pooler.source("balanced", user="clerk") as source,
+    ):
+        standby.run("SELECT pg_wal_replay_pause()")
+        standby.wait_for("SELECT 1 WHERE pg_get_wal_replay_pause_state() = 'paused'")
+        postgresql.run(
+            "ALTER TABLE balanced ALTER name TYPE char(8);"
+            "INSERT INTO balanced SELECT generate_series(1, 99), 'Ada'"
+        )
+        assert pooler.run("SELECT count(*) FROM balanced") == [(0,)]
+        for attempt in (read, export, read):
+            assert attempt(source, [NAME], Condition(NAME, "=", "Ada")) == [("Ada",)] * 99
+        postgresql.run("ALTER TABLE balanced ENABLE ROW LEVEL SECURITY")
+        for attempt in (read, export):
+            with pytest.raises(SourceDataError, match="allow_row_security"):
+                attempt(source, [NAME])
+
+
 @pytest.fixture(params=["direct", pytest.param("pgbouncer", marks=pytest.mark.interop)])
 def postgresql_url(request: pytest.FixtureRequest, postgresql: Database) -> Iterator[str]:
     if request.param == "direct":
@@ -399,7 +462,10 @@ def test_error_is_reported_whenever_it_arrives_in_the_pipeline(
             list(rows)
         return found.value.sqlstate
 
-    selects = [Select("SELECT 1", (), "missing", 30), Select("TABLE missing", (), "pg_am", 30)]
+    selects = [
+        Select("TABLE missing", (), 30),
+        Select("SELECT amname::text::regclass FROM pg_am", (), 30),  # fails only when it is fetched
+    ]
     with closing(driver), ThreadPoolExecutor(4) as threads:
         assert set(threads.map(find_sqlstate, 100 * selects)) == {"42P01"}
     assert not caplog.records
