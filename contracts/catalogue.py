@@ -282,7 +282,7 @@ _DESCRIPTION: Decoder[Description] = Decoder(
     Description, what="dataset description", bytes_max=DOCUMENT_BYTES_MAX
 )
 _DATASET: Decoder[Dataset] = Decoder(
-    Dataset, what="dataset", bytes_max=2 * DOCUMENT_BYTES_MAX, cache_size=64
+    Dataset, what="dataset", bytes_max=2 * DOCUMENT_BYTES_MAX, cache_bytes=16 * DOCUMENT_BYTES_MAX
 )
 """A service's state value can be larger than its description, because `pinned` repeats names."""
 

@@ -283,17 +283,17 @@ class NodeState(Format, frozen=True):
     retired_height: Natural | None = None
 
 
-STATE_CACHE_SIZE = 512
+STATE_CACHE_BYTES = 256 * 1024
 """Size of each decoder's cache of state values. Every record reads a few of these values."""
 
 _MEMBER: Decoder[Member] = Decoder(
-    Member, what="member", bytes_max=16_384, cache_size=STATE_CACHE_SIZE
+    Member, what="member", bytes_max=16_384, cache_bytes=STATE_CACHE_BYTES
 )
 _KEY: Decoder[KeyState] = Decoder(
-    KeyState, what="key state", bytes_max=2048, cache_size=STATE_CACHE_SIZE
+    KeyState, what="key state", bytes_max=2048, cache_bytes=STATE_CACHE_BYTES
 )
 _NODE: Decoder[NodeState] = Decoder(
-    NodeState, what="node state", bytes_max=2048, cache_size=STATE_CACHE_SIZE
+    NodeState, what="node state", bytes_max=2048, cache_bytes=STATE_CACHE_BYTES
 )
 _NAMES: Decoder[tuple[Identifier, ...]] = Decoder(
     tuple[Identifier, ...], what="active departments", bytes_max=128 * 1024

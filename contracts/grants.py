@@ -571,7 +571,12 @@ class Grant(Format, frozen=True):
         )
 
 
-_GRANT: Decoder[Grant] = Decoder(Grant, what="grant", bytes_max=256 * 1024, cache_size=64)
+GRANT_CACHE_BYTES = 4 * 1024 * 1024
+"""Enough for about 3,000 grants. An access log reads each grant of its period several times."""
+
+_GRANT: Decoder[Grant] = Decoder(
+    Grant, what="grant", bytes_max=256 * 1024, cache_bytes=GRANT_CACHE_BYTES
+)
 
 
 def parse_grant(value: bytes) -> Grant:

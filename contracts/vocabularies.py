@@ -144,7 +144,9 @@ _VOCABULARY: Decoder[Vocabulary] = Decoder(
 )
 TERMS_BYTES_MAX = 64 * 1024
 
-_TERMS: Decoder[Terms] = Decoder(Terms, what="terms", bytes_max=TERMS_BYTES_MAX, cache_size=2)
+_TERMS: Decoder[Terms] = Decoder(
+    Terms, what="terms", bytes_max=TERMS_BYTES_MAX, cache_bytes=2 * TERMS_BYTES_MAX
+)
 
 
 def parse_vocabulary(document: bytes) -> Vocabulary:

@@ -238,7 +238,7 @@ class Decoder(Generic[Value]):
     Args:
         what: Human-readable name of the format, used in errors ("record", "block header").
         bytes_max: Maximum input size. Longer input is rejected without being parsed.
-        cache_size: Maximum number of decoded values cached by their bytes, so that a frequently
+        cache_bytes: Maximum total encoded size of the values that are cached, so that a frequently
             read state value is decoded only once. The values are immutable.
     """
 
@@ -253,7 +253,7 @@ class Decoder(Generic[Value]):
     )
 
     def __init__(
-        self, value_type: type[Value] | Any, *, what: str, bytes_max: int, cache_size: int = 0
+        self, value_type: type[Value] | Any, *, what: str, bytes_max: int, cache_bytes: int = 0
     ) -> None:
         self._decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(value_type)
         self._what = what
@@ -266,7 +266,7 @@ class Decoder(Generic[Value]):
         self._validate_strings = _build_validator(info)
         self._version_fields = _version_fields(info)
         self._cache: GenerationalCache[bytes, Value] | None = (
-            GenerationalCache(cache_size) if cache_size else None
+            GenerationalCache(cache_bytes, size_of=len) if cache_bytes else None
         )
 
     def decode(self, data: bytes) -> Value:

@@ -26,11 +26,17 @@ class GenerationalCache(Generic[Key, Value]):
     and frequently used values stay cached.
 
     Invariant: each generation has at most limit / 2 values.
+
+    Args:
+        size_of: Returns the size of a key's entry. With it, `limit` bounds the total size instead
+            of the number of values, and an entry larger than limit / 2 is not cached.
     """
 
-    __slots__ = ("_generation_max", "_old", "_young")
+    __slots__ = ("_generation_max", "_old", "_size_of", "_young", "_young_size")
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, *, size_of: Callable[[Key], int] | None = None) -> None:
+        self._size_of = size_of
+        self._young_size = 0
         self._generation_max = limit // 2
         self._young: dict[Key, Value] = {}
         self._old: dict[Key, Value] = {}
@@ -46,11 +52,14 @@ class GenerationalCache(Generic[Key, Value]):
 
     def put(self, key: Key, value: Value) -> None:
         """Cache a value as the most recently used."""
-        young = self._young
-        if len(young) >= self._generation_max:
-            self._old, self._young = young, {key: value}
-        else:
-            young[key] = value
+        if key not in self._young:
+            size = 1 if self._size_of is None else self._size_of(key)
+            if size > self._generation_max:
+                return
+            if self._young_size + size > self._generation_max:
+                self._old, self._young, self._young_size = self._young, {}, 0
+            self._young_size += size
+        self._young[key] = value
 
 
 class FairQuota(Generic[Owner]):

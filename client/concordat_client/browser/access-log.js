@@ -17,12 +17,36 @@ import { id, join, members, number, optional, require, sha, stateRoot, unhex } f
 import { unpack, utf8, verify } from "./verify.js";
 import { verifyVrf } from "./vrf.js";
 
+/** How long the verifier works before it lets the page handle input and repaint. */
+const TIME_SLICE_MS = 25;
+let resumedAt = 0;
+
+/** Yields once a time slice is used up. Unlike a timer, a message is not delayed in a background tab. */
+async function yieldToPage() {
+  if (performance.now() - resumedAt < TIME_SLICE_MS) return;
+  const { port1, port2 } = new MessageChannel();
+  await new Promise((resolve) => {
+    port1.onmessage = resolve;
+    port2.postMessage(null);
+  });
+  port1.close();
+  resumedAt = performance.now();
+}
+
+/** Returns a function to call after each of the logs' tag proofs, which take most of the time. */
+function trackProgress(logs, onProgress) {
+  const total = logs.flatMap((log) => log.accesses.flat()).length;
+  let done = 0;
+  return () => onProgress(++done / total);
+}
+
 // List heads (part 7)
 
 /** Computes a list's encoded head: its item count and the roots of its perfect subtrees. */
 export async function listHead(items) {
   const roots = [];
   for (const [index, item] of items.entries()) {
+    await yieldToPage();
     let hash = await sha([0], item);
     for (let carry = index; carry & 1; carry >>= 1) hash = await sha([1], roots.pop(), hash);
     roots.push(hash);
@@ -42,6 +66,7 @@ const packBytes = (data) => join([0xc4, data.length], data);
 
 /** Verifies that a key has this value under the root, or is absent if the value is null. */
 export async function verifyKey(root, key, { value, siblings, other }) {
+  await yieldToPage();
   const keyHash = await hashKey(key);
   const bits = (data) => Array.from(data, (byte) => byte.toString(2).padStart(8, "0")).join("");
   let leaf = new Uint8Array(32);
@@ -90,16 +115,8 @@ const toEightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
 const fromEightBytes = (data) => Number(`0x${hex(data)}`);
 const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 32)));
 
-/** Yields to the event loop every 40 ms, because each tag takes a few ms to verify. */
-async function yieldToPage() {
-  if (performance.now() - yieldToPage.since < 40) return;
-  await new Promise((resolve) => setTimeout(resolve));
-  yieldToPage.since = performance.now();
-}
-yieldToPage.since = 0;
-
 /** Returns the person's access lists by index key, and whether no tag key was lost. */
-async function verifyLists(root, provider, log, grants) {
+async function verifyLists(root, provider, log, grants, advance) {
   const lists = new Map();
   const entries = log.accesses.map((all) => new Map(all.map((each) => [`${hex(each.grant_id)} ${each.epoch}`, each])));
   let isWhole = true;
@@ -114,12 +131,12 @@ async function verifyLists(root, provider, log, grants) {
       require(entry || epoch < grant.subjects_epoch, "missing-use");
       isWhole &&= Boolean(entry);
       if (!entry) continue;
-      await yieldToPage();
       const message = join(SUBJECT, grantId, utf8.encode(identifier));
       const output = await verifyVrf(key, message, entry.tag_proof);
       require(output, "wrong-subject");
       const indexKey = join(grantId, output.slice(0, 32));
       lists.set(hex(indexKey), { grant, items: await verifyList(root, indexKey, entry.list, 74) });
+      advance();
     }
   }
   return { lists: [...lists.values()], isWhole };
@@ -168,11 +185,11 @@ function describeNotice(grant) {
 }
 
 /** Verifies a usage index and the person's log in it. */
-async function verifyIndex(root, provider, { state, log }, grants) {
+async function verifyIndex(root, provider, { state, log }, grants, advance) {
   require(state.value && [log.period, log.until_ms].every(Number.isSafeInteger), "unknown-id");
   await verifyKey(root, join(utf8.encode(`index/${provider}/`), toEightBytes(log.period), toEightBytes(log.until_ms)), state);
   const { index, confirmed, differing } = INDEX_STATE(unpack(state.value));
-  const { lists, isWhole } = await verifyLists(index.root, provider, log, grants);
+  const { lists, isWhole } = await verifyLists(index.root, provider, log, grants, advance);
   const terms = new Map();
   for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
   const accesses = lists.flatMap((list) => describeAccesses(list, terms));
@@ -287,7 +304,7 @@ async function verifyCoveredGrants(root, listed, logs) {
   return grants;
 }
 
-CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root, time_ms: now }) => {
+CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root, time_ms: now }, onProgress) => {
   const expiredUntil = await verifyPeriods(root, statement);
   const logs = statement.providers.flatMap(({ indexes }) => indexes.map(({ log }) => log));
   const grants = await verifyCoveredGrants(root, statement.grants, logs);
@@ -295,10 +312,11 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
   const isPerson = identifiers.length && identifiers.every((each) => typeof each === "string");
   const isSamePerson = (log) => isPerson && JSON.stringify(log.identifiers) === JSON.stringify(identifiers);
   require(logs.every(isSamePerson), "wrong-subject");
+  const advance = trackProgress(logs, onProgress);
   const verified = new Map();
   for (const { provider, indexes } of statement.providers) {
     for (const index of indexes)
-      verified.set(`${provider} ${index.log.period}`, await verifyIndex(root, provider, index, grants));
+      verified.set(`${provider} ${index.log.period}`, await verifyIndex(root, provider, index, grants, advance));
   }
   const parts = statement.providers.flatMap((listed) => listDisclosedPeriods(listed, now));
   const periods = summarizePeriods(parts, expiredUntil);

@@ -37,8 +37,12 @@ export const utf8 = new TextEncoder();
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 export const unhex = (text) => Uint8Array.from(text.match(/../g) ?? [], (pair) => parseInt(pair, 16));
 const base64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
-export const unbase64 = (text) => Uint8Array.from(atob(text), (char) => char.charCodeAt(0));
 const equal = (a, b) => hex(a) === hex(b);
+
+export function unbase64(text) {
+  const binary = atob(text);
+  return new Uint8Array(binary.length).map((_, i) => binary.charCodeAt(i));
+}
 
 export function join(...parts) {
   const joined = new Uint8Array(parts.reduce((size, part) => size + part.length, 0));
@@ -165,9 +169,8 @@ export const id = (value) => {
   return value;
 };
 export const bytes = (value) => {
-  const data = unbase64(value);
-  require(base64(data) === value, "damaged");
-  return data;
+  require(btoa(atob(value)) === value, "damaged");
+  return unbase64(value);
 };
 const literal = (wanted) => (value) => require(value === wanted, "wrong-format", { wanted });
 export const members = (schema) => (value) => {
@@ -483,9 +486,10 @@ export const CHECKS = {
 /**
  * Verifies a proof and returns its facts, with IDs in hex, and the `anchor` that confirms it, whose
  * height is 0 for the genesis. Throws InvalidProof, Unconfirmed or Unchecked.
+ * For an access log, which can take many seconds, `onProgress` gets the share that is done, from 0 to 1.
  * Strings in the result are untrusted: never render them as HTML.
  */
-export async function verify(proof, genesis, voters = null) {
+export async function verify(proof, genesis, voters = null, onProgress = () => {}) {
   try {
     await crypto.subtle.generateKey("Ed25519", false, ["sign", "verify"]);
   } catch {
@@ -496,7 +500,7 @@ export async function verify(proof, genesis, voters = null) {
     const trust = await loadTrust(genesis, voters);
     require(content.ledger_id === hex(trust.ledgerId), "wrong-ledger");
     const block = await verifyBlock(trust, content.certificate, content.block);
-    const facts = await CHECKS[content.statement.kind](trust, content, block.header);
+    const facts = await CHECKS[content.statement.kind](trust, content, block.header, onProgress);
     const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
     return {
       anchor: await confirmCheckpoint(trust, content.certificate),

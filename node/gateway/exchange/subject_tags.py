@@ -29,6 +29,7 @@ from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
 from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
+from ledger.quotas import GenerationalCache
 from ledger.store_keys import Get
 from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
@@ -51,7 +52,10 @@ TAG_KEY_METHOD = "tag-key"
 """Name of the RPC with which the nodes of one department share keys."""
 
 CACHED_KEYS_MAX = 4_096
-"""Maximum number of keys that are cached in memory."""
+"""Maximum number of current keys that are cached for exchanges."""
+
+STORED_KEYS_CACHED_MAX = 16_384
+"""Maximum number of keys of any epoch that are cached for access logs, at about 450 bytes each."""
 
 ATTEMPTS_MAX = 3
 """Maximum number of attempts to find or record a key."""
@@ -111,6 +115,7 @@ class TagKeys:
         self._author = author
         self._vault = vault
         self._cache: LRUCache[bytes, TagKey] = LRUCache(CACHED_KEYS_MAX)
+        self._stored: GenerationalCache[bytes, VrfKey] = GenerationalCache(STORED_KEYS_CACHED_MAX)
         self._lookups: dict[bytes, asyncio.Task[TagKey]] = {}
 
     async def get_or_create(self, grant: Grant) -> TagKey:
@@ -130,9 +135,20 @@ class TagKeys:
             lookup.add_done_callback(lambda _: self._lookups.pop(grant.grant_id))
         return await asyncio.shield(lookup)
 
+    def load_stored(self, public_key: bytes) -> VrfKey | None:
+        """Return a private key, or None if the vault lacks it. Blocking and thread-safe."""
+        # If the key is destroyed while it is read, it goes into the cache that `clear_cache` drops.
+        cache = self._stored
+        key = cache.get(public_key)
+        if key is None and (seed := self._vault.subjects.get_tag_key(public_key)) is not None:
+            key = VrfKey(seed)
+            cache.put(public_key, key)
+        return key
+
     def clear_cache(self) -> None:
         """Forget the cached keys, some of which may have expired."""
         self._cache.clear()
+        self._stored = GenerationalCache(STORED_KEYS_CACHED_MAX)
 
     async def fetch_seed(self, grant_id: bytes, epoch: int, public_key: bytes) -> bytes | None:
         """Fetch the private key of an epoch from another node. Return None if lost or expired.

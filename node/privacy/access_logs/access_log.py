@@ -36,7 +36,6 @@ from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
 from contracts.state import View
-from contracts.subjects import tag_from_proof
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
 from contracts.usage_index_proofs import (
     ACCESS_LOG_BYTES_MAX,
@@ -47,7 +46,7 @@ from contracts.usage_index_proofs import (
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get
-from ledger.types import Hash, Identifier
+from ledger.types import HASH_BYTES, Hash, Identifier
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.gateway.exchange.errors import SignInRefused
@@ -371,10 +370,10 @@ class AccessLogService:
         public_key = get_subject_tag_key(self._node.view(), grant_id, epoch)
         if public_key is None or self._get_grant(grant_id).get_tag_epoch(epoch) is None:
             return None
-        seed = self._vault.subjects.get_tag_key(public_key)
-        if seed is None:
-            fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
-            seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
+        if (key := self._tag_keys.load_stored(public_key)) is not None:
+            return key
+        fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
+        seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
         return None if seed is None else VrfKey(seed)
 
     def _get_grant(self, grant_id: bytes) -> Grant:
@@ -395,7 +394,7 @@ class AccessLogService:
         """Return the ids of the newest accesses whose query named the person. Blocking."""
         lists = [(grant_id, accesses) for grant_id, accesses in log.list_accesses() if accesses]
         count = 1 + DETAILED_ACCESSES_MAX // (1 + len(lists))
-        tags = {tag_from_proof(proof.tag_proof) for proof in chain(*log.accesses)}
+        tags = {proof.access_list.key[HASH_BYTES:] for proof in chain(*log.accesses)}
         with closing(self._node.store.snapshot()) as ledger:
             return tuple(
                 each.access

@@ -103,15 +103,14 @@ class RetentionEnforcer:
             return RETRY_S
         statement = await in_thread(self._prepare_statement, settled_ms)
         async with self._sweep_lock:
-            expiries = await self._sweeper.sweep_periods(settled_ms)
-            if self._vault.restore_state.is_locked:
-                self._vault.restore_state.unlock()  # checking a consent reads the vault
-            is_complete = await self._sweeper.sweep_consents(settled_ms)
+            try:
+                expiries = await self._sweeper.sweep_periods(settled_ms)
+                if self._vault.restore_state.is_locked:
+                    self._vault.restore_state.unlock()  # checking a consent reads the vault
+                is_complete = await self._sweeper.sweep_consents(settled_ms)
+            finally:  # a sweep that fails may already have destroyed keys
+                self._clear_stale_caches()
         await in_thread(self.find_overdue_since_ms)  # notes until when everything was on time
-        if self._are_caches_stale:
-            self._are_caches_stale = False
-            for clear in self._clear_caches:
-                clear()
         if not await in_thread(self._indexer.remove_expired_stores):
             statement = None
         view = self._node.view()
@@ -140,6 +139,12 @@ class RetentionEnforcer:
         pending = [name for name in names if expired_ms[name] >= stated_ms]
         is_new = any(expired_ms[name] < settled_ms for name in pending)
         return RetentionDestroyed(custodian.node_id, settled_ms) if is_new else None
+
+    def _clear_stale_caches(self) -> None:
+        if self._are_caches_stale:
+            self._are_caches_stale = False
+            for clear in self._clear_caches:
+                clear()
 
     def _mark_caches_stale(self) -> None:
         self._are_caches_stale = True

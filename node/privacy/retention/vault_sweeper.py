@@ -58,7 +58,7 @@ class VaultSweeper:
     """Sweeps one department's vault. Sweeps must not overlap.
 
     Args:
-        on_destroy: Called in a thread after each destruction.
+        on_destroy: Called in a thread after each destruction, even an interrupted one.
     """
 
     def __init__(
@@ -210,8 +210,10 @@ class VaultSweeper:
         return end_ms, end_ms + get_consent_retention_ms(view)
 
     def _destroy(self, scope: Scope) -> None:
-        self._vault.scopes.destroy(scope)
-        self._on_destroy()
+        try:
+            self._vault.scopes.destroy(scope)
+        finally:
+            self._on_destroy()
 
     # Monitoring.
 

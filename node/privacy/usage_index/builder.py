@@ -2,7 +2,7 @@
 
 Providers and recounters build an index in the same way (`contracts.usage_index_proofs`). The work
 is divided into time slices, so that rebuilding an old period does not delay the current one. It is
-also throttled, so that it does not slow down exchanges.
+also throttled, so that it does not slow down exchanges, unless somebody is waiting for it.
 
 A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
 therefore survive the loss or the restore of the node that served the exchange. The copy says which
@@ -135,6 +135,7 @@ class IndexBuilder:
         self._started_s = 0.0
         self._resumed_cpu_s = 0.0
         self._priority_requests = 0
+        self._waiting_requests = 0
         self.priority_requested = asyncio.Event()
 
     @contextmanager
@@ -148,6 +149,16 @@ class IndexBuilder:
             self._priority_requests -= 1
             if not self._priority_requests:
                 self.priority_requested.clear()
+
+    @contextmanager
+    def unthrottled(self) -> Iterator[None]:
+        """Like `prioritized`, but the thread does not sleep at all, because a person is waiting."""
+        self._waiting_requests += 1
+        try:
+            with self.prioritized():
+                yield
+        finally:
+            self._waiting_requests -= 1
 
     async def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in the indexing thread, as one time slice."""
@@ -381,7 +392,8 @@ class IndexBuilder:
         worked_s = time.thread_time() - self._resumed_cpu_s
         if worked_s >= THROTTLE_STEP_S:
             lag_s = 0.0 if self._priority_requests else self._measure_loop_lag_s()
-            if self._stopping.wait(THROTTLE_FACTOR * (worked_s + lag_s)):
+            sleep_s = 0.0 if self._waiting_requests else THROTTLE_FACTOR * (worked_s + lag_s)
+            if self._stopping.wait(sleep_s):
                 raise Unavailable("the node is stopping")
             self._resumed_cpu_s = time.thread_time()
 

@@ -17,7 +17,8 @@ projection of the ledger, and these rules keep it exact:
    lock. My data waits only for the first, so a deferred receipt can neither delay it nor make it
    incomplete. A grant changes its partition only between two updates of the deferred one.
 7. An update of the disclosed grants is spread over its whole interval, so that it does not delay
-   lookups, unless a search waits for it. Spreading the others would delay disclosures (rule 6).
+   lookups. While a search waits for it, it is neither spread nor throttled. Spreading the others
+   would delay disclosures (rule 6).
 
 The periodic update also fetches the tag keys that this node has missed.
 """
@@ -249,7 +250,7 @@ class AccessTableUpdater:
 
     async def update_disclosed(self, period: Period) -> bool:
         """Like `update`, but only for the grants that are disclosed at `disclosed_ms`."""
-        with self._disclosed.builder.prioritized():
+        with self._disclosed.builder.unthrottled():
             return await self._update(self._disclosed, period)
 
     async def _update(self, partition: _Partition, period: Period) -> bool:

@@ -70,7 +70,7 @@ def test_update_takes_small_batches_until_its_interval_ends(
     run(tmp_path, scenario)
 
 
-def test_my_data_does_not_wait_for_the_pauses(
+def test_my_data_does_not_wait_for_pauses_or_the_throttle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(pair: Pair) -> None:
@@ -78,6 +78,9 @@ def test_my_data_does_not_wait_for_the_pauses(
         sizes = await create_backlog(pair, monkeypatch)
         updater = asyncio.create_task(run_updater(pair.provider.usage_indexer.unindexed))
         assert await sizes.get() == 2
+        await pair.provider.usage_indexer.unindexed._disclosed.builder.run(int)  # the batch ends
+        monkeypatch.setattr(builder, "THROTTLE_STEP_S", 0)
+        monkeypatch.setattr(builder, "THROTTLE_FACTOR", 1_000_000_000)
         log = await fetch_access_log(pair, id_tokens.token(ADA))
         assert [entry.case for entry in log.recent.entries] == CASES[::-1]
         assert not log.recent.missing
@@ -88,9 +91,9 @@ def test_my_data_does_not_wait_for_the_pauses(
     run(tmp_path, scenario)
 
 
-@pytest.mark.parametrize("is_awaited", [False, True])
-def test_thread_yields_to_a_busy_event_loop_unless_a_request_waits(
-    monkeypatch: pytest.MonkeyPatch, is_awaited: bool
+@pytest.mark.parametrize("is_prioritized", [False, True])
+def test_thread_yields_to_a_busy_event_loop_unless_it_is_prioritized(
+    monkeypatch: pytest.MonkeyPatch, is_prioritized: bool
 ) -> None:
     monkeypatch.setattr(builder, "THROTTLE_STEP_S", 0)
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)
@@ -104,7 +107,7 @@ def test_thread_yields_to_a_busy_event_loop_unless_a_request_waits(
         has_slept.set()
 
     async def scenario() -> None:
-        with indexer.prioritized() if is_awaited else nullcontext():
+        with indexer.prioritized() if is_prioritized else nullcontext():
             job = asyncio.create_task(indexer.run(work))
             await asyncio.sleep(0)
             is_busy.set()
@@ -113,5 +116,5 @@ def test_thread_yields_to_a_busy_event_loop_unless_a_request_waits(
 
     asyncio.run(scenario())
     indexer.close()
-    lag_s = 0 if is_awaited else builder.LOOP_LAG_S_MAX
+    lag_s = 0 if is_prioritized else builder.LOOP_LAG_S_MAX
     sleep.assert_called_once_with(builder.THROTTLE_FACTOR * lag_s)

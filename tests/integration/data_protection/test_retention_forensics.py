@@ -114,6 +114,9 @@ def test_no_file_links_an_expired_receipt_to_a_person(
         await publish_index(pair)
         assert (await fetch_access_log(pair, id_tokens.token(ADA), period=period)).entries
         await advance(pair, held_id)
+        tag_keys = provider.provider.tag_keys
+        public_key = tag_keys._cache[pair.grant_id].prover.public_key
+        assert tag_keys.load_stored(public_key) is not None
         assert search(provider, expiring) | search(consumer, expiring) == expiring
         BackupKey.derive(recovery_key).save(provider.config.base / "keys")
         await asyncio.to_thread(backup.create_backup, provider.config.file, archive)
@@ -130,6 +133,7 @@ def test_no_file_links_an_expired_receipt_to_a_person(
             await advance(pair, held_id)
         assert search(provider, expiring) | search(consumer, expiring) == set()
         assert search(provider, held) | search(consumer, held) == held
+        assert tag_keys.load_stored(public_key) is None, "it is not in memory either"
         with pytest.raises(Problem) as raised:
             await get_exchange(consumer, Token("a", "auditor", "", 2**62), exchange_ids[1].hex())
         assert raised.value.kind == "retention-ended"

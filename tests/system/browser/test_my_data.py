@@ -182,6 +182,34 @@ def test_downloaded_access_log_verifies_at_another_department(
     expect(other.locator("#result")).to_contain_text("Accesses to data held by ")
 
 
+def test_pages_show_progress_and_accept_input_while_they_verify(site: MyDataSite) -> None:
+    page = site.open()
+    # Only tag proofs use SHA-512, so the verification stops at the first of them.
+    page.add_init_script("""
+        const digest = crypto.subtle.digest.bind(crypto.subtle);
+        const resumed = new Promise((resolve) => { globalThis.resume = resolve; });
+        crypto.subtle.digest = async (name, data) => {
+          if (name === "SHA-512") await resumed;
+          return digest(name, data);
+        };
+    """)
+    sign_in(page, site.person)
+    expect(page.get_by_role("progressbar", name="verifying this log")).to_be_visible()
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download with proofs").click()
+    assert find_accessibility_violations(page) == []
+    page.evaluate("resume()")
+    expect(page.locator("progress")).to_have_attribute("value", "1")
+    expect(page.locator("progress")).to_be_hidden()
+
+    page.goto("/verify")
+    page.locator("#file").set_input_files(download.value.path())
+    progress = page.get_by_role("progressbar", name="verifying the file").element_handle()
+    page.evaluate("resume()")
+    expect(page.locator("#result .valid")).to_be_visible()
+    assert progress.get_attribute("value") == "1"
+
+
 def test_times_do_not_depend_on_the_time_zone_of_the_browser(site: MyDataSite) -> None:
     page = site.open()
     sign_in(page, site.person)

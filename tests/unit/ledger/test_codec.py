@@ -157,7 +157,7 @@ def test_format_constraints_are_enforced() -> None:
 
 
 def test_caching_decoder_matches_uncached_decoder() -> None:
-    decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100, cache_size=4)
+    decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100, cache_bytes=40)
     for _ in range(2):
         for number in range(10):
             value = Inner(f"name {number}")

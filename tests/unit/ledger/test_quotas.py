@@ -29,6 +29,14 @@ def test_cache_never_exceeds_limit() -> None:
         assert len(recent._old) <= 3
 
 
+def test_cache_limits_the_total_size_of_its_entries() -> None:
+    recent: GenerationalCache[bytes, int] = GenerationalCache(100, size_of=len)
+    for size in range(1, 120):
+        recent.put(bytes(size), size)
+        assert recent.get(bytes(size)) == (size if size <= 50 else None)
+        assert sum(map(len, (*recent._young, *recent._old))) <= 100
+
+
 def test_cache_returns_latest_value_across_generations() -> None:
     recent: GenerationalCache[str, int] = GenerationalCache(4)
     recent.put("a", 1)

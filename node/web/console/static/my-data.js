@@ -7,6 +7,10 @@ function showState(state) {
   for (const item of status.children) item.hidden = item.dataset.state !== state;
 }
 
+function showProgress(share) {
+  status.querySelector("progress").value = share;
+}
+
 /** Shows the date of the trust anchor, on which the verdict depends, in the page's time zone. */
 function showAnchor({ time_ms: time }) {
   const language = document.documentElement.lang.replace(/^en$/, "en-GB");
@@ -46,7 +50,7 @@ async function check() {
     const { verifyAccessLog } = await import("./access-log.js");
     const { verifyAnchored } = await import("./anchor.js");
     const accessLog = await fetchText(status.dataset.list);
-    const result = await verifyAnchored(verifyAccessLog, accessLog);
+    const result = await verifyAnchored((...files) => verifyAccessLog(...files, showProgress), accessLog);
     const { facts } = result;
     if (!matchesPage(facts)) return showState("invalid");
     // The portal also knows of departments that are late with their index, which no proof shows.

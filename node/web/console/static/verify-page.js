@@ -262,12 +262,22 @@ async function check(file) {
   if (!file) return;
   if (file !== checkedFile) attachment.value = "";
   [checkedFile, attach.hidden] = [file, true];
-  resultArea.replaceChildren(element("p", message("checking")));
+  const progress = element("progress");
+  progress.setAttribute("aria-live", "off");
+  resultArea.replaceChildren(element("p", element("label", message("checking"), progress)));
+  // The user can select another file in the meantime, whose verdict must not be overwritten.
+  const isSuperseded = () => !progress.isConnected;
+  const showProgress = (share) => {
+    if (isSuperseded()) throw new Error("another file was selected");
+    progress.value = share;
+  };
+  const verifiers = { "access-log": (...files) => checkAccessLog(...files, showProgress), bundle: checkBundle };
   try {
     if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
     const text = decodeText(new Uint8Array(await file.arrayBuffer()));
     const [, kind] = text.match(/"kind": "(access-log|bundle)"/) ?? [];
-    const result = await verifyAnchored({ "access-log": checkAccessLog, bundle: checkBundle }[kind] ?? verify, text);
+    const result = await verifyAnchored(verifiers[kind] ?? verify, text);
+    if (isSuperseded()) return;
     attach.hidden = kind !== "bundle";
     const isMismatch = result.facts.content === "does-not-match";
     const [names, values] = summarize(result);
@@ -280,6 +290,7 @@ async function check(file) {
     if (isMismatch) show("refused", body);
     else show("valid", ring(result.voters), body);
   } catch (error) {
+    if (isSuperseded()) return;
     if (error instanceof InvalidProof) showFailure("refused", reason(error), "download-again");
     else if (error instanceof Unconfirmed)
       showFailure("unconfirmed", reason(error), "ask-node", ["anchor", describeAnchor(error.values.anchor)]);
