@@ -37,7 +37,7 @@ class ResidentNumberState(Format, frozen=True):
 
 
 _STATE: Decoder[ResidentNumberState] = Decoder(
-    ResidentNumberState, what="resident number", bytes_max=64 * 1024, cache_size=4
+    ResidentNumberState, what="resident number", bytes_max=64 * 1024, cache_bytes=64 * 1024
 )
 
 
