@@ -133,7 +133,7 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
         "Authoritative": "yes" if value["authoritative"] else None,
         "Retention": f"{value['retention_ms'] / DAY_MS:g} days",
         "Subject field": value["subject_field"],
-        "Normalization": ", ".join(value["normalization"]),
+        "Identifiers": [f"{key}: {kind} number" for key, kind in value["subject_kinds"].items()],
         "Change column": value["change_field"],
         "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
         "Co-approvers": ", ".join(value["co_approvers"]),
@@ -250,8 +250,8 @@ def _print_draft(source: str, draft: dict[str, Any], offer_path: Path | None) ->
         f"next: complete {file_name}. Remove the fields that must not be shared, describe the "
         "others,",
         "and set classification, sharing and subject_field. If a row names further persons, set",
-        "about in their fields. If identifiers vary in case or spacing, set normalization.",
-        "Then run:",
+        'about in their fields. List each identifying field in subject_kinds, as "resident" if it',
+        'holds the number with which people sign in, or else as "local". Then run:',
         f"concordat dataset publish {offer_path or 'FILE'}",
     ):
         console.print(line, markup=False)

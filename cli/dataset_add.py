@@ -13,6 +13,7 @@ from cli.client import Client, connect, node_options
 from cli.file_options import file_options, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
+from cli.subject_fields import SubjectQuestions, get_field
 from cli.terms import summarize_rows
 from common.click_options import add_options
 from common.click_types import translation_option
@@ -20,7 +21,6 @@ from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
-    PERSONAL_CLASSIFICATIONS,
     RETENTION_DEFAULT_MS,
     RETENTION_MAX_MS,
     FieldType,
@@ -53,7 +53,6 @@ OFFER_TERMS = (
 )
 """The entries of an offer that are not part of the dataset's description."""
 
-_STEPS = ("trim", "uppercase", "lowercase")
 _PATH = "/v1/datasets"
 
 
@@ -99,7 +98,12 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
     "--about", multiple=True, metavar="FIELD=SUBJECT", help="A field about a further person."
 )
 @click.option(
-    "--normalize", multiple=True, type=click.Choice(_STEPS), help="How to normalize identifiers."
+    "--subject-kind",
+    "subject_kinds",
+    multiple=True,
+    metavar="[FIELD=]KIND",
+    help="What the subject field, or a further FIELD, holds: resident (the number with which "
+    "people sign in) or local (another number, such as a plate). Repeatable; cannot be changed.",
 )
 @offer_options
 @output_options
@@ -151,7 +155,7 @@ def dataset_add(
         else:
             settings["dataset"] = choose_new_name(source.stem)
             plan = plan_source(source, config, settings, prompter)
-        offer = _complete_offer(plan, terms, prompter)
+        offer = _complete_offer(client, plan, terms, prompter)
     publish_offer(client, plan, offer, prompter, output)
 
 
@@ -221,32 +225,19 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
 
 
 def _complete_offer(
-    plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
+    client: Client, plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
 ) -> dict[str, Any]:
     """Return the body of `POST /v1/datasets`, with fields that every row can supply."""
     offer = dict(plan.draft.offer)
     if prompter.takes_defaults and not terms["fields"]:
         _check_no_column_is_left_out(plan)
     fields = _choose_fields(plan, terms, prompter)
-    _check_every_row(plan, fields)
     offer["fields"] = list(fields.values())
     fill_common_terms(offer, terms, prompter)
     offer["classification"] = ask_class("classification", terms, prompter)
-    subject = terms["subject_field"]
-    if subject is None and offer["classification"] in PERSONAL_CLASSIFICATIONS:
-        subject = prompter.ask(
-            "Field that identifies the person",
-            "--subject-field",
-            choices=[
-                name for name, field in fields.items() if field["type"] in ("text", "integer")
-            ],
-        )
-    if subject:
-        subject = plan.resolve_field_name(subject)
-        offer["subject_field"] = subject
-        offer["normalization"] = list(terms["normalize"]) or _choose_normalization(
-            plan, SourceField(subject, _get_field(fields, subject)["type"], True), prompter
-        )
+    subjects = SubjectQuestions(client, plan, offer, prompter)
+    subjects.declare(terms["subject_field"], terms["subject_kinds"])
+    _check_every_row(plan, fields)
     offer["sharing"] = ask_class("sharing", terms, prompter)
     return offer
 
@@ -271,31 +262,25 @@ def _choose_fields(
         types = terms["types"] or _ask_list(prompter, "Types to correct, as FIELD=TYPE (or Enter)")
         try:
             fields = {
-                name: dict(_get_field(available, name)) for name in map(resolve, names or available)
+                name: dict(get_field(available, name)) for name in map(resolve, names or available)
             }
             for name, _, kind in (pair.partition("=") for pair in types):
                 if kind not in get_args(FieldType):
                     remedy = f"Write {name}=TYPE, with one of: {' '.join(get_args(FieldType))}"
                     raise CommandError(f"there is no type {kind!r}", remedy)
-                _get_field(fields, resolve(name))["type"] = kind
+                get_field(fields, resolve(name))["type"] = kind
             break
         except CommandError as error:
             if prompter.takes_defaults or terms["fields"] or terms["types"]:
                 raise
             error.show()
     for name, _, subject in (pair.partition("=") for pair in terms["about"]):
-        _get_field(fields, resolve(name))["about"] = _get_field(fields, resolve(subject))["name"]
+        get_field(fields, resolve(name))["about"] = get_field(fields, resolve(subject))["name"]
     return fields
 
 
 def _ask_list(prompter: Prompter, question: str) -> list[str]:
     return prompter.ask(question, "", default="").replace(",", " ").split()
-
-
-def _get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
-    if name not in fields:
-        raise CommandError(f"there is no field {name!r}", f"Use one of: {' '.join(fields)}")
-    return fields[name]
 
 
 def _check_every_row(plan: "TableSourcePlan", fields: dict[str, dict[str, Any]]) -> None:
@@ -308,19 +293,6 @@ def _check_every_row(plan: "TableSourcePlan", fields: dict[str, dict[str, Any]])
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
             f"Correct the source, or pass {options or '--type FIELD=TYPE'}",
         )
-
-
-def _choose_normalization(
-    plan: "TableSourcePlan", subject: SourceField, prompter: Prompter
-) -> list[str]:
-    problems = plan.find_spelling_problems(subject)
-    if not problems:
-        return []
-    for problem in problems:
-        error_console.print(f"{subject.name}: {problem}")
-    question = f"Normalization of identifiers (any of {', '.join(_STEPS)})"
-    options = "--normalize trim, --normalize uppercase or both, as stated above"
-    return prompter.ask(question, options).replace(",", " ").split()
 
 
 def _check_offer(write: Callable[..., Any]) -> list[str]:

@@ -34,11 +34,10 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
     "PARENT.NAME; repeatable. Without it, only counts of the calls are recorded.",
 )
 @click.option(
-    "--normalize",
-    multiple=True,
-    type=click.Choice(["trim", "unpad", "uppercase", "lowercase", "none"]),
-    help="Which spellings are one person's id; repeatable. The default is trim, unpad (ignore "
-    "leading zeros) and uppercase. Cannot be changed.",
+    "--subject-kind",
+    type=click.Choice(["resident", "local"]),
+    help="Whether the service identifies persons by the number with which they sign in "
+    "(resident) or by another (local). Cannot be changed.",
 )
 @_pattern_option("--operation", "Publish only these operations")
 @_pattern_option("--omit", "Leave out these operations")
@@ -119,7 +118,7 @@ def dataset_add_service(
         suggested_url=proposal.url,
         prompter=prompter,
     )
-    service_source.complete_offer(offer, published, options, prompter)
+    service_source.complete_offer(client, offer, published, options, prompter)
     offer["name"] = name
     publish_offer(client, plan, offer, prompter, output, is_change=bool(published))
     if plan.configured is None and offer["delivery"] == "nodes":

@@ -18,7 +18,7 @@ from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path, load_config
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
-from node.gateway.drafting.datasets import DatasetDraft, find_spelling_problems, infer_draft
+from node.gateway.drafting.datasets import DatasetDraft, infer_draft
 from node.gateway.drafting.file_settings import suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
@@ -167,11 +167,6 @@ class TableSourcePlan(SourcePlan):
         with command_errors():
             mismatches = self.source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
         return {name: mismatch.message for name, mismatch in mismatches.items()}
-
-    def find_spelling_problems(self, field: SourceField) -> list[str]:
-        """Describe the spellings of identifiers that a lookup would miss."""
-        with command_errors():
-            return find_spelling_problems(self.source, field)
 
     def _reload(self, client: Client) -> None:
         client.post(RELOAD_PATH)

@@ -51,6 +51,16 @@ class Prompter:
             error_console.print(collapse_whitespace(f"{value}  ({explanation})"))
         return self.ask(question, option, choices=list(choices))
 
+    def decide(self, question: str, *, yes: str, no: str) -> bool:
+        """Ask for yes or no, without a default. Raises the same errors as `ask`.
+
+        Args:
+            yes, no: The options that give each answer.
+        """
+        if self.takes_defaults:
+            raise CommandError(f"unanswered: {question}", f"If so, pass {yes}. If not, pass {no}.")
+        return click.confirm(escape_control_characters(question), default=None, err=True)
+
     def confirm(self, question: str, *, default: bool = True) -> bool:
         """Ask for yes or no."""
         return self.takes_defaults or click.confirm(question, default=default, err=True)

@@ -18,6 +18,7 @@ from cli.dataset_add import OFFER_TERMS, ask_class, fill_common_terms
 from cli.file_source import RELOAD_PATH, SourcePlan, command_errors, locate_file
 from cli.output import CommandError, console, error_console, print_table
 from cli.prompts import Prompter
+from cli.subject_fields import ask_service_kind
 from contracts.catalogue import Description
 from contracts.services import Operation
 from ledger.translations import to_translations
@@ -144,6 +145,7 @@ def propose_from_bundle(bundle: Bundle, published: Any, **options: Any) -> Servi
 
 
 def _parse_published(published: Any) -> Description:
+    published = published | {"subject_kinds": sorted(published["subject_kinds"].items())}
     value = json.loads(json.dumps(published), object_hook=_to_attributes)
     if value.service is not None:
         value.service.description_digest = bytes.fromhex(value.service.description_digest)
@@ -268,11 +270,6 @@ def _iter_suggestions(
             "note: a caller can avoid a person's entry, for example with a pattern in place of "
             "her id; the call is still counted for everybody"
         )
-        if proposal.previous is None:
-            yield (
-                "note: by default, ids that differ only in case, surrounding spaces or leading "
-                "zeros are one person; --normalize none turns that off"
-            )
     if any(op.method == "POST" and published[op.name].effect == "write" for op in operations):
         yield "note: only GET and HEAD are assumed to read; mark other reads with --read 'PATTERN'"
     if batches := [each.name for each in operations if is_batch_operation(each)]:
@@ -302,6 +299,7 @@ def confirm_reviews(
 
 
 def complete_offer(
+    client: Client,
     offer: dict[str, Any],
     published: dict[str, Any] | None,
     options: dict[str, Any],
@@ -315,8 +313,9 @@ def complete_offer(
         offer |= {key: ask_class(key, options, prompter) for key in ("classification", "sharing")}
         offer["delivery"] = options["delivery"] or "nodes"
     review.add_subject_field(offer)
-    if options["normalize"]:
-        offer["normalization"] = [step for step in options["normalize"] if step != "none"]
+    if subject := offer["subject_field"]:
+        kind = options["subject_kind"] or offer["subject_kinds"].get(subject)
+        offer["subject_kinds"] = {subject: kind or ask_service_kind(client, prompter)}
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:

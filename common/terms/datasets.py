@@ -25,7 +25,7 @@ LABELS = {
     "delivery": N_("Delivery"),
     "retention_ms": N_("Retention"),
     "subject_field": N_("Person identified by"),
-    "normalization": N_("Spelling of identifiers"),
+    "subject_kinds": N_("Identifiers"),
     "change_field": N_("Change column"),
     "field_names": N_("All fields"),
     "fields": N_("Field"),
@@ -57,9 +57,9 @@ LABELS = {
 """The label of each field of a dataset's offer and description, at any depth."""
 
 _DEFAULTS = {"authoritative": False, "delivery": "nodes", "retention_ms": RETENTION_DEFAULT_MS}
-_SETS = ("co_approvers", "derived_from", "normalization")
+_SETS = ("co_approvers", "derived_from")
 _FREE_TEXTS = ("title", "description", "meaning", "delimiter")
-_CHOICES = ("type", "classification", "sharing", "delivery", "normalization", "effect")
+_CHOICES = ("type", "classification", "sharing", "delivery", "effect")
 
 
 def list_dataset_rows(
@@ -77,6 +77,7 @@ def list_dataset_rows(
     formats: dict[str, Callable[[Any], str]] = {
         **dict.fromkeys(_FREE_TEXTS, _.quote),
         **dict.fromkeys(_CHOICES, _.format_label),
+        "subject_kinds": lambda pair: f"{pair[0]} ({_.format_label(pair[1])})",
         "co_approvers": department_title,
         "retention_ms": lambda value: _.format_exact_duration(int(value)),
     }
@@ -85,6 +86,7 @@ def list_dataset_rows(
         members = {**_DEFAULTS, **body}
         members |= {name: sorted(set(body.get(name, ()))) for name in _SETS}
         members["field_names"] = [field["name"] for field in body["fields"]]  # shows their order
+        members["subject_kinds"] = sorted(body.get("subject_kinds", {}).items())
         return JsonDescriber(_, LABELS, formats).describe(members)
 
     if published is None:

@@ -25,7 +25,6 @@ from pathlib import Path
 import click
 import structlog
 import uvicorn
-from msgspec.structs import replace
 
 from common.founding import assemble_genesis
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
@@ -297,9 +296,11 @@ async def _set_up_sample_service(
     registry: DepartmentContext, desk: DepartmentContext, description_path: Path
 ) -> None:
     """Publish the sample API as `concordat dataset add-service` would, and grant all of it."""
-    proposal = propose_service(description_path.read_bytes(), identifiers=["id_number"])
+    proposal = propose_service(
+        description_path.read_bytes(), identifiers=["id_number"], subject_kind="resident"
+    )
     offer = DatasetOffer("residence", "personal", "conditional", True)
-    document = encode(replace(proposal.description, subject_kinds=(("id_number", "resident"),)))
+    document = encode(proposal.description)
     await _submit(registry, "dataset.publish", offer, "residence", document=document)
     fields = tuple(sorted(field.name for field in proposal.description.fields))
     await _ensure_grant(registry, desk, "residence", fields, ("call",))

@@ -53,6 +53,7 @@ class Gateway:
         """Publish the service at `url`. `options` are further arguments of `add-service`."""
         command = ["dataset", "add-service", description, "--name", service, "--service-url", url]
         command += ["--classification", "personal" if personal else "internal"]
+        command += ["--subject-kind", "resident"] if personal else []
         command += ["--sharing", "conditional", "--config", self._config, "--yes"]
         self.run(PROVIDER, *command, *options)
 

@@ -467,7 +467,7 @@ class Town(Cluster):
         run_command(
             *("concordat", "dataset", "add-service", str(description), "--yes"),
             *self._get_title_options(hotel.app.title),
-            *("--service-url", url, "--identifier", "traveller"),
+            *("--service-url", url, "--identifier", "traveller", "--subject-kind", "resident"),
             *("--classification", "personal", "--sharing", "conditional"),
             *("--config", str(member.folder / "node.toml")),
             *steward,

@@ -8,7 +8,6 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from common.identifiers import BLANKS
 from node.gateway.drafting.field_types import PLACEHOLDERS
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.layouts import TOTAL_PATTERN
@@ -38,12 +37,6 @@ _EXAMPLES = r"""
 """Groups numbers by their pattern, times also by date and offset, and all other text together.
 
 A group's smallest value shows whether it has leading zeros.
-"""
-
-_SPELLINGS = """
-    FROM cells SELECT min(value) WHERE value IS NOT NULL
-    GROUP BY value = trim(value, $whitespace), value = lower(value), value = upper(value),
-        strlen(value) = length(value), starts_with(value, '''')
 """
 
 _SUMS = """
@@ -94,12 +87,6 @@ def find_examples(source: FileSource, field: str, words: Sequence[str] = ()) -> 
         for extremes, line, is_typed in groups
         for text in set(map(str.strip, extremes)) - {""}
     ]
-
-
-def find_spellings(source: FileSource, field: str) -> list[str]:
-    """Return a value for each use of case, surrounding whitespace and a leading apostrophe."""
-    rows = source.query_column(field, _SPELLINGS, whitespace=BLANKS)
-    return [value for (value,) in rows]
 
 
 def find_sum_line(source: FileSource, field: str, decimal_sign: str) -> int | None:

@@ -11,14 +11,13 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from common.identifiers import BLANKS
 from contracts.catalogue import (
     FIELDS_MAX,
     FieldType,
     QueryRefused,
     SourceField,
 )
-from node.gateway.drafting.column_scans import find_examples, find_spellings
+from node.gateway.drafting.column_scans import find_examples
 from node.gateway.drafting.field_types import converts_without_loss, infer_type, is_code
 from node.gateway.drafting.interfaces import to_title
 from node.gateway.sources.base import (
@@ -30,7 +29,6 @@ from node.gateway.sources.base import (
     Source,
     SourceDataError,
 )
-from node.gateway.sources.coercion import CoercionError
 from node.gateway.sources.files import FileSource
 
 SAMPLING_BUDGET_S = 10.0
@@ -197,39 +195,6 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
         name: [str(row[index]) for row in rows if row[index] is not None]
         for index, name in enumerate(names)
     }
-
-
-def find_spelling_problems(
-    source: Source, field: SourceField, published: Sequence[SourceField] = ()
-) -> list[str]:
-    """Describe the spellings in a subject field that a lookup would miss. This call blocks.
-
-    A file is examined as a whole, and other sources are sampled.
-    The messages contain no identifier. A field that cannot be read is a problem too.
-
-    Raises:
-        SourceUnavailable: The source is down or timed out.
-    """
-    if field.type != "text":
-        return []
-    try:
-        values = [value for (value,) in read_sample(source, [field], published)]
-        if isinstance(source, FileSource):
-            values += [
-                source.notations.convert(field, v) for v in find_spellings(source, field.name)
-            ]
-    except (QueryRefused, SourceDataError, CoercionError) as error:
-        return [f"the spelling of identifiers could not be checked: {error}"]
-    texts = [value for value in values if isinstance(value, str)]
-    problems = []
-    if any(text != text.strip(BLANKS) for text in texts):
-        problems.append("some identifiers have surrounding whitespace; declare normalization trim")
-    ascii_texts = [text for text in texts if text.isascii()]
-    if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
-        problems.append("identifiers occur in both cases; declare normalization uppercase")
-    if any(text.startswith("'") for text in texts):
-        problems.append("some identifiers start with an apostrophe; remove it in the source")
-    return problems
 
 
 def _name_columns(

@@ -136,7 +136,7 @@ def add_subject_field(offer: dict[str, Any]) -> None:
         offer: The JSON form of a `Description`, with its `classification`.
     """
     if offer["classification"] in PERSONAL_CLASSIFICATIONS and offer["subject_field"] is None:
-        offer |= {"subject_field": "person_id"}
+        offer["subject_field"] = "person_id"
 
 
 def _check_publishable(proposal: ServiceProposal, described: Description) -> None:

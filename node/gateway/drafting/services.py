@@ -11,7 +11,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from contracts.catalogue import Description, Field
+from contracts.catalogue import Description, Field, SubjectKind
 from contracts.service_rules import find_invalid_operation
 from contracts.services import Operation, Service
 from ledger.codec import Decoder, encode
@@ -70,6 +70,7 @@ def propose_service(
     data: bytes,
     *,
     identifiers: Sequence[str] = (),
+    subject_kind: SubjectKind | None = None,
     operations: Collection[str] = (),
     xroad_id: str = "",
     previous: Description | None = None,
@@ -79,6 +80,7 @@ def propose_service(
     Args:
         data: OpenAPI 3 or Swagger 2.0 in JSON or YAML, or WSDL 1.1.
         identifiers: Names of personal identifiers (`IdentifierMatcher`). Only these get locators.
+        subject_kind: Their kind. Without it, the caller must ask before it publishes the service.
         operations: Patterns for the operations to propose, or empty for all.
         previous: The published description. Its operations are only extended (`revisions`).
 
@@ -110,8 +112,11 @@ def propose_service(
     )
     fields = (*_list_fields(proposed, summaries), *base.fields)
     identifier = base.subject_field or next(iter(identifiers), None)
+    described = describe_service(replace(base, fields=fields), service, identifier)
+    if described.subject_field and subject_kind:
+        described = replace(described, subject_kinds=((described.subject_field, subject_kind),))
     return ServiceProposal(
-        describe_service(replace(base, fields=fields), service, identifier),
+        described,
         tuple(dict.fromkeys(interface.skipped)),
         tuple(dict.fromkeys(interface.warnings)),
         interface.url,
@@ -126,7 +131,7 @@ def describe_service(base: Description, service: Service, identifier: str | None
 
     Args:
         base: Supplies the other attributes, and the texts of the fields.
-        identifier: The kind of identifier, if the service is known to be about people.
+        identifier: The name of its identifiers, if the service is known to be about people.
     """
     known = {field.name: field for field in base.fields}
     fields = {f.name: known.get(f.name, f) for f in _list_fields(service.operations, {})}
@@ -134,13 +139,7 @@ def describe_service(base: Description, service: Service, identifier: str | None
         each.request_subjects or each.response_subjects for each in service.operations
     )
     subject = _choose_name(identifier or "", "person_id", fields) if has_persons else None
-    return replace(
-        base,
-        fields=tuple(fields.values()),
-        subject_field=subject,
-        subject_kinds=base.subject_kinds if has_persons else (),
-        service=service,
-    )
+    return replace(base, fields=tuple(fields.values()), subject_field=subject, service=service)
 
 
 def _read_interface(data: bytes, matcher: IdentifierMatcher) -> Interface:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from contracts.catalogue import QueryRefused, SourceField
-from node.gateway.drafting.datasets import find_spelling_problems, read_sample
+from node.gateway.drafting.datasets import read_sample
 from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
 
 _SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
@@ -34,18 +34,19 @@ def examine_source(
         published: The dataset's current fields. It is too late to refuse these.
     """
     errors: list[str] = []
+    warnings: list[str] = []
     try:
         if not source.list_sample_queries(fields, 1):
             source.check_access()
         mismatches = source.sample(fields)
-        warnings = [f"{name}: {mismatch.message}" for name, mismatch in mismatches.items()]
         untested = source.find_untested_fields(fields)
         for field in fields:
-            problems = [untested[field.name]] if field.name in untested else []
-            if field.is_subject:
-                problems += find_spelling_problems(source, field, fields)
             findings = warnings if field in published else errors
-            findings += [f"{field.name}: {problem}" for problem in problems]
+            if mismatch := mismatches.get(field.name):
+                message = f"{field.name}: {mismatch.message}"
+                (findings if field.is_subject else warnings).append(message)
+            if field.name in untested:
+                findings.append(f"{field.name}: {untested[field.name]}")
     except _SOURCE_ERRORS as error:
         outage = f"the source could not be checked ({error}); try again when the node can read it"
         return SourceCheck(errors=[outage if isinstance(error, SourceUnavailable) else str(error)])

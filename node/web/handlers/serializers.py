@@ -193,7 +193,7 @@ def _emergency_view(emergency: Emergency) -> EmergencyView:
 def to_jsonable(value: Any) -> Any:
     """Convert a wire-format value to JSON types: structs to objects, bytes to hexadecimal.
 
-    Translations become objects too, with their language tags as keys.
+    Translations and subject kinds become objects too, by language tag and by field name.
     """
     if value is None or isinstance(value, str | int):
         return value  # the common case
@@ -201,7 +201,9 @@ def to_jsonable(value: Any) -> Any:
         return value.hex()
     if isinstance(value, msgspec.Struct):
         return {
-            name: to_jsonable(dict(part) if name.endswith("translations") else part)
+            name: to_jsonable(
+                dict(part) if name.endswith(("translations", "subject_kinds")) else part
+            )
             for name, part in msgspec.structs.asdict(value).items()
         }
     if isinstance(value, list | tuple):

@@ -84,6 +84,8 @@ def build_json(struct: type[Struct], changed_path: str) -> dict[str, Any]:
                 return {field.name: build(field.type, (*path, field.name)) for field in fields}
             case _ if path[-1].endswith("translations"):
                 return {"fr": "new" if is_changed else "old"}
+            case _ if path[-1] == "subject_kinds":
+                return {"person": "local" if is_changed else "resident"}
             case inspect.UnionType(types=types):
                 return build(next(t for t in types if not isinstance(t, inspect.NoneType)), path)
             case inspect.VarTupleType(item_type=item_type):

@@ -26,6 +26,7 @@ from node.web.console.page_context import (
 )
 from node.web.console.tables import Table, is_download, last_day_cell
 from node.web.console.views.grant_actions import get_write_options
+from node.web.console.views.publish_dataset import get_number_title
 from node.web.console.views.terms_form import TermsForm
 from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
 from node.web.handlers.grants import YEAR_MS
@@ -188,6 +189,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "description": description,
         "grants": grants,
         "consumers": consumers,
+        "number_title": get_number_title(ctx),
         "fields_table": _build_fields_table(ctx, description),
         "terms": terms,
         "terms_form": terms_form,

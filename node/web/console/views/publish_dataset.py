@@ -21,9 +21,11 @@ from contracts.catalogue import (
     Description,
     Field,
     FieldType,
+    SubjectKind,
     get_dataset,
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
+from contracts.resident_number import get_resident_number
 from contracts.retention import retention_min_ms
 from node.gateway.sources.service import ServiceSource
 from node.web.console.confirmation import require_confirmation
@@ -61,6 +63,7 @@ class ColumnRow(NamedTuple):
     is_selected: bool
     is_published: bool
     about: str
+    kind: str
 
 
 async def _handle_publish(ctx: PageContext) -> PageResponse:
@@ -203,20 +206,35 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         )
     if form.get("change_field") and form["change_field"] not in selected:
         field_errors["change_field"] = ctx._(N_("Publish this field too, or select another one."))
+    about = {field: str(form.get(f"about.{field}", "")) or None for field in selected}
+    kinds = {subject: parse_kind(ctx, "subject_kind", field_errors)} if subject else {}
+    for field in selected:
+        if field != subject and (form.get(f"kind.{field}") or field in about.values()):
+            kinds[field] = parse_kind(ctx, f"kind.{field}", field_errors)
+            about[field] = field
     content = {
         "fields": [
             {
                 "name": field,
-                "type": str(form.get(f"type.{field}", "")),
+                "type": "text" if field in kinds else str(form.get(f"type.{field}", "")),
                 "title": str(form.get(f"title.{field}", "")).strip(),
                 "meaning": str(form.get(f"meaning.{field}", "")).strip(),
-                "about": str(form.get(f"about.{field}", "")) or None,
+                "about": about[field],
             }
             for field in selected
         ],
         "subject_field": subject or None,
+        "subject_kinds": kinds,
     }
     return parse_offer(ctx, name, dataset, content, field_errors)
+
+
+def parse_kind(ctx: PageContext, key: str, errors: dict[str, str]) -> str:
+    """Return the subject kind in a form's input, and add an error if none is selected."""
+    kind = str(ctx.form.get(key, ""))
+    if kind not in get_args(SubjectKind):
+        errors[key] = ctx._(N_("Select which number identifies the person."))
+    return kind
 
 
 def parse_offer(
@@ -248,7 +266,6 @@ def parse_offer(
                 "fields": [each | inputs.read_field(each["name"]) for each in content["fields"]],
                 "title": str(form.get("title", "")).strip(),
                 "description": str(form.get("description", "")).strip(),
-                "normalization": [str(step) for step in form.getlist("normalization") if step],
                 "change_field": str(form.get("change_field", "")) or None,
                 "classification": str(form.get("classification", "")),
                 "sharing": str(form.get("sharing", "")),
@@ -298,7 +315,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
     context = build_terms_context(ctx, name, draft.offer, is_edited=bool(ctx.form))
     return context | {
         "field_types": get_args(FieldType),
-        "columns": _list_columns(ctx.form, draft, context["published"]),
+        "columns": _list_columns(ctx.form, draft, context["published"], context["published_kinds"]),
         "skipped_columns": draft.skipped_columns,
         "renamed_columns": draft.columns,
     }
@@ -313,11 +330,12 @@ def build_terms_context(
     """
     view, own_department = ctx.department.node.view(), ctx.department.name
     dataset = get_dataset(view, own_department, name)
-    initial: dict[str, Any] = {"classification": None, "sharing": None} | drafted
+    initial: dict[str, Any] = dict.fromkeys(("classification", "sharing", "subject_kind")) | drafted
     initial |= {"approvers": (), "authoritative": False, "change_field": None}
     days = f"{_get_retention_ms(dataset) / DAY_MS:.9f}".rstrip("0").rstrip(".")
     initial["retention"] = ctx.form.get("retention", days)
     published: dict[str, Field] = {}
+    kinds = dict(dataset.subject_kinds) if dataset else {}
     description = _load_published(ctx, dataset)
     if dataset is not None and description is not None:
         published = {field.name: field for field in description.fields}
@@ -325,7 +343,7 @@ def build_terms_context(
             "title": description.title,
             "description": description.description,
             "subject_field": description.subject_field,
-            "normalization": description.normalization,
+            "subject_kind": kinds.get(description.subject_field or ""),
             "change_field": description.change_field,
             "classification": dataset.offer.classification,
             "sharing": dataset.offer.sharing,
@@ -338,7 +356,7 @@ def build_terms_context(
             "title": form.get("title", ""),
             "description": form.get("description", ""),
             "subject_field": form.get("subject", ""),
-            "normalization": form.getlist("normalization"),
+            "subject_kind": form.get("subject_kind"),
             "change_field": form.get("change_field", ""),
             "classification": form.get("classification"),
             "sharing": form.get("sharing"),
@@ -355,6 +373,8 @@ def build_terms_context(
         "dataset": dataset,
         "initial": initial,
         "published": published,
+        "published_kinds": kinds,
+        "number_title": get_number_title(ctx),
         "translation_inputs": TranslationInputs(form, description),
         "classifications": CLASSIFICATIONS,
         "decide_days": {item: get_setting(view, f"decide-days-{item}") for item in SHARING_CLASSES},
@@ -365,8 +385,14 @@ def build_terms_context(
     }
 
 
+def get_number_title(ctx: PageContext) -> str:
+    """Return what the consortium calls its resident number, in the reader's language."""
+    number = get_resident_number(ctx.department.node.view())
+    return ctx._(N_("resident number")) if number is None else ctx.translator.localize(number)
+
+
 def _list_columns(
-    form: FormData, draft: DatasetDraft, published: dict[str, Field]
+    form: FormData, draft: DatasetDraft, published: dict[str, Field], kinds: dict[str, str]
 ) -> list[ColumnRow]:
     """List the drafted fields, and the published ones even if the source is unavailable."""
     fields = {
@@ -382,6 +408,7 @@ def _list_columns(
             is_selected=name in (form.getlist("field") if form else published),
             is_published=name in published,
             about=str((field.about if name in published else form.get(f"about.{name}")) or ""),
+            kind=kinds.get(name, "") if name in published else str(form.get(f"kind.{name}", "")),
         )
         for name, field in (fields | published).items()
     ]

@@ -28,7 +28,12 @@ from node.gateway.drafting.services import ServiceProposal, propose_service
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
-from node.web.console.views.publish_dataset import build_terms_context, parse_offer, submit_dataset
+from node.web.console.views.publish_dataset import (
+    build_terms_context,
+    parse_kind,
+    parse_offer,
+    submit_dataset,
+)
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DatasetBody
 from node.web.handlers.scope import check_scope
@@ -153,8 +158,9 @@ def _parse_service(
         content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
         content["classification"] = ctx.form.get("classification")
         add_subject_field(content)
-    offer = parse_offer(ctx, name, dataset, content, field_errors)
-    return offer if offer.subject_field else offer.model_copy(update={"normalization": []})
+        if subject := content["subject_field"]:
+            content["subject_kinds"] = {subject: parse_kind(ctx, "subject_kind", field_errors)}
+    return parse_offer(ctx, name, dataset, content, field_errors)
 
 
 def _build_context(
@@ -167,7 +173,6 @@ def _build_context(
         "url": proposal.url if proposal.url.startswith("http") else "https://…",
         "description": get_file_name(name, proposal.service, data),
     }
-    # The steward may locate persons where the proposal has none.
     drafted = to_jsonable(description)
     return build_terms_context(ctx, name, drafted, is_edited="file" in ctx.form) | {
         "proposal": proposal,

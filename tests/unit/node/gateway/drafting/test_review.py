@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 from support.descriptions import PERSONS
 
-from contracts.catalogue import normalize_identifier
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.review import (
     BulkCorrections,
@@ -63,10 +62,10 @@ def test_pattern_that_matches_nothing_is_refused() -> None:
         correct_in_bulk(PROPOSAL, REVIEWS, BulkCorrections(read=["check", "post*"]))
 
 
-def test_spellings_of_an_identifier_are_one_person_by_default() -> None:
-    steps = apply_review(PROPOSAL, REVIEWS).normalization
-    assert [normalize_identifier(each, steps) for each in (" ab1", "0123")] == ["AB1", "123"]
-    assert IMPERSONAL.normalization == ()
+def test_kind_of_identifier_is_never_guessed() -> None:
+    described = apply_review(PROPOSAL, REVIEWS)
+    assert described.subject_field is not None
+    assert described.subject_kinds == ()
 
 
 @pytest.mark.parametrize(

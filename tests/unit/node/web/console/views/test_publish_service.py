@@ -31,7 +31,7 @@ FORM = {
     "effect.check": "read",
     "request.check": "json $.who",
     "closed": "check",
-    "normalization": "unpad",
+    "subject_kind": "local",
 }
 
 
@@ -80,7 +80,7 @@ def test_service_is_published_and_only_its_published_file_is_served(
             [check] = dataset.service.operations
             assert (check.effect, check.request_subjects[0].expression) == ("read", "$.who")
             assert check.closed
-            assert dataset.normalization == ("unpad",)
+            assert dataset.subject_kinds == ((dataset.subject_field, "local"),)
             assert await fetch_service_file(department.node, dataset) == PERSONS
             async with console_session(department, "auditor", name="bo") as visit:
                 assert (await visit(FILE)).content == PERSONS
