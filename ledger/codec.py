@@ -341,7 +341,7 @@ def _get_kind_member(file_type: type[msgspec.Struct]) -> tuple[str, str]:
 
 
 def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) -> None:
-    """Check the kind and version in a JSON file's first member, such as "genesis/4".
+    """Check the kind and version in a JSON file's first member, such as "genesis/5".
 
     Proof files have two-part kinds, and their parsers check the kind themselves.
 

@@ -262,7 +262,7 @@ _ENROLMENT: Decoder[Enrolment] = Decoder(Enrolment, what="enrolment", bytes_max=
 
 
 class _GenesisJson(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    concordat: Literal["genesis/4"]
+    concordat: Literal["genesis/5"]
     fingerprint: str
     genesis: str
     signatures: tuple[dict[str, str], ...]
@@ -347,7 +347,7 @@ class GenesisFile:
 
     def _json(self) -> _GenesisJson:
         return _GenesisJson(
-            concordat="genesis/4",
+            concordat="genesis/5",
             fingerprint=self.fingerprint,
             genesis=_to_base64(self.genesis_bytes),
             signatures=tuple(

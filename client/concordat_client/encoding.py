@@ -247,7 +247,7 @@ def from_base64(value: Any) -> bytes:
         raise InvalidProof("a value is not base64") from None
 
 
-GENESIS_FILE_VERSION = 4
+GENESIS_FILE_VERSION = 5
 """The format version of genesis files. All other files have version 1."""
 
 

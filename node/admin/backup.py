@@ -104,7 +104,7 @@ from node.system.trusted_time import TrustedTimeFile, system_time_ms
 from node.web.console.pseudonyms import PEOPLE_FILE
 from node.web.health.checks import BACKUP_FILE
 
-VERSION = 4
+VERSION = 5
 """Version of the backup format. Other versions are rejected."""
 
 FILES_BYTES_MAX = 16 * 1024 * 1024

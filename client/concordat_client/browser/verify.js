@@ -319,7 +319,7 @@ async function isSigned(key, message, signature) {
 /** Verifies the genesis file and the voter chain, and returns the trust root. */
 async function loadTrust(genesis, voters) {
   const { concordat, genesis: encoded, signatures, ...file } = JSON.parse(genesis);
-  require(!["genesis/1", "genesis/2", "genesis/3"].includes(concordat), "unsupported-version");
+  require(!["genesis/1", "genesis/2", "genesis/3", "genesis/4"].includes(concordat), "unsupported-version");
   const raw = unbase64(encoded);
   const values = unpack(raw);
   const isSuccessor = values.length === 10;
@@ -327,7 +327,7 @@ async function loadTrust(genesis, voters) {
   require(config.suite === 1, "unsupported-version");
   const ledgerId = await sha(raw);
   const fingerprint = await fingerprintOf(ledgerId);
-  const isGenesis = concordat === "genesis/4" && file.fingerprint === fingerprint;
+  const isGenesis = concordat === "genesis/5" && file.fingerprint === fingerprint;
   const [count, all] = [signatures.length, config.departments.length];
   const enough = isSuccessor ? 2 * count > all && count <= all : count === all;
   require(isGenesis && enough, "invalid-genesis");

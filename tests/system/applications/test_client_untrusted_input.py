@@ -95,7 +95,7 @@ def test_newer_block_version_prompts_upgrade() -> None:
 @pytest.mark.parametrize("name", ["proof", "genesis"])
 def test_newer_file_version_prompts_upgrade(name: str) -> None:
     content = GENESIS if name == "genesis" else (GOLDEN / "record.json").read_bytes()
-    later = content.replace(b"proof/1", b"proof/2").replace(b"genesis/4", b"genesis/5")
+    later = content.replace(b"proof/1", b"proof/2").replace(b"genesis/5", b"genesis/6")
     assert later != content
     with pytest.raises(InvalidProof) as refused:
         READERS[name](later)

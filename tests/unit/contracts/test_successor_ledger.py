@@ -210,7 +210,7 @@ def test_lineage_depth_is_limited() -> None:
             last, STATE, certify(end), voters=CITY.node_ids, created_ms=START_MS
         )
 
-    text = b'{"concordat":"genesis/4","fingerprint":"","genesis":"","signatures":[],"continues":'
+    text = b'{"concordat":"genesis/5","fingerprint":"","genesis":"","signatures":[],"continues":'
     for depth in (LINEAGE_MAX, 500, 900, 990, 5_000, 40_000):
         with pytest.raises(Malformed, match="at most 64|recursion"):
             parse_genesis_file(text * depth + text[:-13] + b"}" * (depth + 1))

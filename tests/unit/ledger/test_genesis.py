@@ -131,7 +131,7 @@ def corrupted(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
         (b"not json", "malformed"),
         (b"\xff", "JSON is malformed|utf-8|invalid"),
         (bytes(5 * 1024 * 1024), "at most"),
-        (corrupted(concordat="genesis/5"), "genesis/5"),
+        (corrupted(concordat="genesis/6"), "genesis/6"),
         (corrupted(extra=1), "unknown field"),
         (corrupted(fingerprint="0"), "fingerprint"),
         (corrupted(genesis="é"), "base64"),

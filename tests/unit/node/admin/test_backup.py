@@ -383,7 +383,7 @@ def forge_backup(
     ("part", "content"),
     [
         ("backup.json", b"[" * 100_000),
-        ("backup.json", b'{"version": 4, "more": ' + b"[" * 100_000),
+        ("backup.json", b'{"version": 5, "more": ' + b"[" * 100_000),
         ("backup.json", b'{"version": 1e999}'),
         ("secret.key", b"00"),
         ("files/node.toml", b"a = " + b"[" * 100_000),
@@ -426,7 +426,7 @@ def test_backup_from_newer_version_is_rejected(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as later:
-        later.setattr(backup, "VERSION", 5)
+        later.setattr(backup, "VERSION", 6)
         file = make_backup(node_dir)
     assert "its format version is 5; this release supports 4" in run_failing(
         "backup", "--verify", file
