@@ -36,6 +36,7 @@ from city.town.members import (
     QUESTIONABLE_REQUEST,
     REGISTERS,
     SOCIAL_HOUSING,
+    VEHICLE_TAX,
     GrantSpec,
     build_vocabulary,
     get_purpose,
@@ -43,7 +44,14 @@ from city.town.members import (
     required_grants,
     select_hosted_departments,
 )
-from city.town.registers import Person, days_ago, infection_tests_script, write_csv, write_sqlite
+from city.town.registers import (
+    Person,
+    days_ago,
+    get_plate,
+    infection_tests_script,
+    write_csv,
+    write_sqlite,
+)
 
 PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.admin.commands.main}
 
@@ -167,6 +175,7 @@ class Town(Cluster):
             self._publish_hotel_api(f"{systems}/hotel")
         self._create_grants()
         self.check_housing_eligibility(VISITOR)
+        self.assess_vehicle_tax(get_plate(VISITOR))
         self.tax_register = f"{systems}/tax-office/"
         self._start_portal(app_port, host, shared | {"OPERATORS": systems})
 
@@ -195,11 +204,17 @@ class Town(Cluster):
 
     def check_housing_eligibility(self, id_number: str) -> None:
         """Have the Housing Bureau read a resident's income, for its waiting list."""
-        housing = self[SOCIAL_HOUSING.consumer]
-        with Client(housing.url, housing.tokens[SOCIAL_HOUSING.application]) as client:
-            query = {"where": {"id_number": id_number}}
-            case = f"W-{secrets.token_hex(4).upper()}"
-            client.exchange(SOCIAL_HOUSING.dataset, case=case, query=query)
+        self._look_up(SOCIAL_HOUSING, "W", id_number=id_number)
+
+    def assess_vehicle_tax(self, plate: str) -> None:
+        """Have the Tax Office look up a car by its number plate."""
+        self._look_up(VEHICLE_TAX, "V", plate=plate)
+
+    def _look_up(self, spec: GrantSpec, case_prefix: str, **where: str) -> None:
+        consumer = self[spec.consumer]
+        with Client(consumer.url, consumer.tokens[spec.application]) as client:
+            case = f"{case_prefix}-{secrets.token_hex(4).upper()}"
+            client.exchange(spec.dataset, case=case, query={"where": where})
 
     def prepare_audit(self) -> Path:
         """Write the files that the auditor's guide uses, and return their shell script."""
@@ -351,6 +366,8 @@ class Town(Cluster):
         )
         exposed = [(p.id_number, str(days_ago(2))) for p in people if p.exposed]
         self._create_sqlite_source("transport/exposures", exposed)
+        cars = [(p.id_number, get_plate(p.id_number), 4 + p.born.year % 3) for p in people]
+        self._create_sqlite_source("transport/vehicles", cars)
         rents = [(p.id_number, p.rent, days_ago(900)) for p in people if p.rent]
         self._create_csv_source("housing/tenancies", rents)
         students = [(p.id_number, p.school, days_ago(-300)) for p in people if p.school]
@@ -379,7 +396,8 @@ class Town(Cluster):
     def _create_sqlite_source(self, dataset: str, rows: Iterable[tuple[object, ...]]) -> None:
         publisher, _, name = dataset.partition("/")
         columns = ", ".join(REGISTERS[dataset].fields)
-        write_sqlite(self[publisher].folder / f"{name}.db", name, columns, rows)
+        keys = ("id_number", *REGISTERS[dataset].local_keys)
+        write_sqlite(self[publisher].folder / f"{name}.db", name, columns, rows, keys)
         self._add_dataset_source(dataset, kind="sql", url=f"sqlite:///{name}.db", table=name)
 
     def _create_csv_source(self, dataset: str, rows: Iterable[tuple[object, ...]]) -> None:

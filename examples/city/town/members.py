@@ -59,6 +59,7 @@ FIELD_TITLES = (
         "tested_on": "Test date",
         "infected": "Positive result",
         "exposed_on": "Exposure date",
+        "emission_class": "Emission class",
         "journey": "Journey number",
         "operator": "Operator",
         "part": "Part of the journey",
@@ -79,17 +80,20 @@ class Register:
     Attributes:
         fields: The (type, meaning) of each field, by name.
         subject: The field that identifies the data subject, if any.
+        local_keys: Further subject fields, which hold another number than the citizen card's.
         co_approvers: The departments that approve each grant in addition to the publisher.
     """
 
     title: str
     fields: dict[str, tuple[str, str]]
     subject: str | None = "id_number"
+    local_keys: tuple[str, ...] = ()
     classification: str = "personal"
     co_approvers: tuple[str, ...] = ()
 
     def to_offer(self, name: str, _: Translator) -> dict[str, Any]:
         """Return the body of `POST /v1/datasets`."""
+        kinds = {self.subject: "resident"} if self.subject else {}
         return {
             "name": name,
             "title": _(self.title),
@@ -100,6 +104,7 @@ class Register:
                 {
                     "name": field,
                     "type": kind,
+                    "about": field if field in self.local_keys else None,
                     "title": _(FIELD_TITLES[field]),
                     "translations": _.get_translations(FIELD_TITLES[field]),
                     "meaning": _(meaning),
@@ -108,7 +113,7 @@ class Register:
                 for field, (kind, meaning) in self.fields.items()
             ],
             "subject_field": self.subject,
-            "subject_kinds": {self.subject: "resident"} if self.subject else {},
+            "subject_kinds": kinds | dict.fromkeys(self.local_keys, "local"),
             "classification": self.classification,
             "sharing": "open" if self.subject is None else "conditional",
             "authoritative": True,
@@ -155,6 +160,15 @@ REGISTERS = {
     "transport/exposures": Register(
         "Exposures on public transport", _ID_FIELD | {"exposed_on": ("date", "date of the ride")}
     ),
+    "transport/vehicles": Register(
+        "Vehicles",
+        _ID_FIELD
+        | {
+            "plate": ("text", "number plate of the car"),
+            "emission_class": ("integer", "emission standard that the car meets"),
+        },
+        local_keys=("plate",),
+    ),
     f"{PORTAL}/journeys": Register(
         "Journeys",
         {
@@ -192,6 +206,7 @@ APPLICATIONS = {name: service.title for name, service in services.SERVICES.items
     journeys.APPLICATION: "Journey planner",
     health.APPLICATION: "Health code",
     "social-housing": "Social housing waiting list",
+    "vehicle-tax": "Vehicle tax",
     "bus-seats": "Bus seat reservations",
     "car-desk": "Car rental and parking",
     "park-tickets": "Park tickets",
@@ -275,6 +290,15 @@ SOCIAL_HOUSING = GrantSpec(
 )
 """The grant that makes the Housing Bureau a second recipient of incomes, besides the portal."""
 
+VEHICLE_TAX = GrantSpec(
+    "tax-office",
+    "transport/vehicles",
+    ("plate", "emission_class"),
+    "vehicle-tax",
+    "Vehicle Tax Act §2",
+)
+"""A grant for lookups by number plate. It does not reveal the owner, who still sees each lookup."""
+
 BOOKING_SYSTEMS = {
     "mountain-bus": ("bus-seats", ("journey", "day", "people")),
     "south-gate": ("car-desk", ("journey", "day", "nights", "plate")),
@@ -331,7 +355,7 @@ def build_vocabulary(current: dict[str, Any], members: set[str], _: Translator) 
 
 def required_grants(members: set[str]) -> list[GrantSpec]:
     """Return all grants that a city with these members needs."""
-    specs = [*PORTAL_GRANTS, SOCIAL_HOUSING]
+    specs = [*PORTAL_GRANTS, SOCIAL_HOUSING, VEHICLE_TAX]
     for name in OPERATORS:
         if name in members:
             specs.append(

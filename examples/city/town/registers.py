@@ -72,18 +72,26 @@ def generate_people(count: int, language: str = "en") -> list[Person]:
     return residents
 
 
+def get_plate(id_number: str) -> str:
+    """Return the number plate of a resident's car."""
+    return f"EX {int(id_number[-6:]):04}"
+
+
 def days_ago(days: int) -> date:
     """Return the date `days` days ago."""
     return date.today() - timedelta(days=days)  # noqa: DTZ011 - local days
 
 
-def write_sqlite(path: Path, name: str, columns: str, rows: Iterable[tuple[object, ...]]) -> None:
-    """Write an SQLite database with one table, indexed on its first column."""
+def write_sqlite(
+    path: Path, name: str, columns: str, rows: Iterable[tuple[object, ...]], keys: Iterable[str]
+) -> None:
+    """Write an SQLite database with one table, indexed on the columns that lookups use."""
     placeholders = ", ".join("?" for _ in columns.split(","))
     with closing(sqlite3.connect(path)) as database, database:
         database.execute(f"CREATE TABLE {name} ({columns})")
         database.executemany(f"INSERT INTO {name} VALUES ({placeholders})", rows)  # noqa: S608 - ours
-        database.execute(f"CREATE INDEX by_person ON {name} ({columns.split()[0].strip(',')})")
+        for key in keys:
+            database.execute(f"CREATE INDEX by_{key} ON {name} ({key})")
 
 
 def infection_tests_script(residents: list[Person]) -> str:

@@ -24,7 +24,7 @@ from city.i18n import Translator
 from city.journeys import PARTS
 from city.town.bootstrap import VISITOR
 from city.town.members import PORTAL, get_purpose
-from city.town.registers import Person
+from city.town.registers import Person, get_plate
 
 HOURLY_PERCENT = dict(enumerate((4, 6, 9, 10, 9, 7, 6, 6, 7, 8, 7, 6, 6, 4, 3, 2), start=7))
 """Percentage of the day's activities in each hour. Nothing happens between 23:00 and 7:00."""
@@ -210,7 +210,7 @@ class SimulatedDay:
         """Plan a journey and book it."""
         day = date.today() + timedelta(days=self._rng.randrange(1, 20))  # noqa: DTZ011
         parts = ("room", "ticket", *self._rng.choice(TRIPS))
-        plate = f"SYN {person.id_number[-4:]}" if "parking" in parts else ""
+        plate = get_plate(person.id_number) if "parking" in parts else ""
         travellers = {"nights": "2", "adults": "2", "phone": "555 0100", "plate": plate}
         self.served.update({PARTS[name].operator for name in parts})
         plan = await _post_form(browser, "/journeys", day=str(day), parts=parts, **travellers)

@@ -149,7 +149,7 @@ def capture_application(browser: "Browser", town: Town, directory: Path) -> None
     official.locator("h1").evaluate("heading => scrollTo(0, heading.offsetTop - 16)")
     save(official, directory, ledger.name, language)
 
-    open_access_log(resident, town, accesses=5)  # two by the Housing Bureau, three for the form
+    open_access_log(resident, town, accesses=6)  # three by offices, three for the form
     save(resident, directory, "town-my-data", language)
 
 

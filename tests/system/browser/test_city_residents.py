@@ -7,6 +7,7 @@ import pytest
 from city.i18n import Translator
 from city.town.bootstrap import ROLES, VISITOR, Town
 from city.town.members import HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
+from city.town.registers import get_plate
 from concordat_client import Client, ConsentRequired
 
 from system.browser.helpers import (
@@ -99,6 +100,19 @@ def test_wrong_income_leads_to_its_holder_who_finds_both_recipients(
     assert find_accessibility_violations(office) == []
     apply_for_allowance(phone, town)
     expect(phone.locator(".facts")).to_contain_text("12,345")
+
+
+def test_lookup_by_plate_appears_in_the_log_of_the_owner_alone(
+    browser: "Browser", town: Town
+) -> None:
+    owner, neighbour = "SYN-000031", "SYN-000032"
+    town.assess_vehicle_tax(get_plate(owner))
+    for person in (owner, neighbour):
+        page = browser.new_page(locale="en-GB")
+        page.request.post(f"{town.app}/sign-in", form={"card": person})
+        page.goto(f"{town[PORTAL].url}/my-data/sign-in")
+        expect(page.locator("main")).to_contain_text(person)
+        assert ("Vehicle tax" in page.locator("main").inner_text()) == (person == owner)
 
 
 def open_consent_tabs(browser: "Browser", town: Town, person: str, count: int) -> list["Page"]:

@@ -141,6 +141,7 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: AuditedCity) ->
     for dataset, exchanges in portal.items():
         assert found.pop(("city-services", dataset)) == exchanges, dataset
     assert found.pop(("housing", "tax-office/incomes")) == HOUSING_LOOKUPS
+    assert found.pop(("tax-office", "transport/vehicles")) == 1
     for operator in OPERATORS:
         asked = found.pop(("city-services", f"{operator}/offers"), 0)
         read = (operator, "city-services/journeys")
