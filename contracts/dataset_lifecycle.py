@@ -272,8 +272,6 @@ def _find_invalid_change_field(description: Description) -> str | None:
         return f"the change column {name} is not among the fields"
     if types[name] not in CHANGE_TYPES:
         return f"{name} is the change column, so its type must be date, timestamp or integer"
-    if name == description.subject_field:
-        return f"{name} identifies a person, so it cannot be the change column"
     if name in dict(description.about):
         return f"{name} is about a further person, so it cannot be the change column"
     return None

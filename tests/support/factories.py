@@ -20,6 +20,7 @@ from ledger.genesis import (
     GenesisFile,
     NodeDescription,
     RecordKey,
+    ResidentNumber,
     Setting,
 )
 from ledger.records import Record, RecordHeader, assemble_record
@@ -99,6 +100,7 @@ class InMemoryConsortium:
     departments: tuple[str, ...] = tuple(sorted(DEPARTMENTS))
     voter_count: int = 5
     settings: tuple[tuple[str, int], ...] = ()
+    resident_number: ResidentNumber | None = RESIDENT_NUMBER
 
     @cached_property
     def genesis_file(self) -> GenesisFile:
@@ -111,7 +113,7 @@ class InMemoryConsortium:
             departments=founders,
             voters=tuple(sorted(self.node_ids[: self.voter_count])),
             settings=tuple(Setting(name, value) for name, value in sorted(self.settings)),
-            resident_number=RESIDENT_NUMBER,
+            resident_number=self.resident_number,
         )
         genesis_bytes = encode(genesis)
         statement = genesis_statement(sha256(genesis_bytes).digest())

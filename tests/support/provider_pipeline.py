@@ -7,14 +7,14 @@ import secrets
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import msgspec
-from unit.contracts.harness import CONSUMER, PROVIDER, Scenario, offer
+from unit.contracts.harness import CITY, CONSUMER, PROVIDER, Scenario, offer
 
 from contracts.catalogue import Dataset, Description, Field, get_dataset
 from contracts.exchanges import ExchangeRequest
@@ -22,6 +22,7 @@ from contracts.grants import Grant
 from contracts.limits import Counts
 from contracts.subjects import subject_tag
 from ledger.codec import encode
+from ledger.genesis import ResidentNumber
 from ledger.vrf import VrfKey
 from node.gateway.exchange.messages import CHUNK
 from node.gateway.exchange.provider.authorizer import AuthorizedRequest
@@ -51,6 +52,7 @@ MARRIAGES = Description(
     subject_kinds=resident("person", "spouse"),
     change_field="income",
 )
+TWO_LETTERS = ResidentNumber("Initials", ("[A-Z]{2}",))
 FIELDS = tuple(field.name for field in MARRIAGES.fields)
 
 
@@ -100,11 +102,13 @@ class Outcome:
 class Pipeline:
     """A provider of MARRIAGES that can recognize the tags of the given people."""
 
-    def __init__(self, directory: Path, people: Sequence[str]) -> None:
-        self._scenario = Scenario()
+    def __init__(
+        self, directory: Path, people: Sequence[str], description: Description = MARRIAGES
+    ) -> None:
+        self._scenario = Scenario(replace(CITY, resident_number=TWO_LETTERS))
         self._scenario.accept(
             self._scenario.sign(
-                PROVIDER, "dataset.publish", offer("marriages"), document=encode(MARRIAGES)
+                PROVIDER, "dataset.publish", offer("marriages"), document=encode(description)
             )
         )
         self._grant = self._scenario.grant(self._scenario.add_grant(dataset="marriages"))

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from contracts.catalogue import DatasetOffer, Description, Field, get_dataset
 from contracts.grants import GrantApprove, GrantRequest, get_grant
 from contracts.limits import Limits
+from contracts.resident_number import get_patterns
 from contracts.services import (
     Operation,
     Parameter,
@@ -249,7 +250,9 @@ def build_call(
     assert dataset is not None
     path, _, query = target.partition("?")
     method, headers = ("POST", (("content-type", JSON),)) if body else ("GET", ())
-    parsed = parse_request(dataset, HttpRequest(method, path, query, headers, body))
+    parsed = parse_request(
+        dataset, HttpRequest(method, path, query, headers, body), get_patterns(view)
+    )
     return CallRequest(grant_id, PURPOSE, "case", "tester", "", APPLICATION, parsed, **options)
 
 

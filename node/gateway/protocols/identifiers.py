@@ -64,7 +64,16 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
             number
         ):
             raise _ambiguous_number(source)
-    return [identify(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX]
+    return [identify_in_call(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX]
+
+
+def identify_in_call(field: SourceField, number: str) -> str:
+    """Return the identifier to tag for a result of `read_number`."""
+    number_format = NumberFormat(field.patterns)
+    if number.isdigit() and number_format.parse(number) is None:
+        # A service that reads an integer ignores surplus zeros, so they must not hide the call.
+        number = number_format.parse(number.lstrip("0")) or number
+    return identify(field, number)
 
 
 def read_number(value: object) -> str:

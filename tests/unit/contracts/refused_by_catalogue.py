@@ -126,7 +126,7 @@ def change_of_delivery_mode(scenario: Scenario) -> Submission:
     return scenario.sign(PROVIDER, "dataset.change", change, document=description())
 
 
-@refused("incompatible-change")
+@refused("invalid-dataset")
 def change_of_identifiers_to_integers(scenario: Scenario) -> Submission:
     document = description(person="integer")
     return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)

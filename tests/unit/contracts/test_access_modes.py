@@ -1,4 +1,4 @@
-"""Access modes, and the declarations on which they rest: subject fields and normalization."""
+"""Access modes, and the declarations on which they rest: subject fields and their kinds."""
 
 import json
 from typing import Any
@@ -10,19 +10,12 @@ from support.identifiers import resident
 from support.provider_pipeline import MARRIAGES
 
 from contracts.access_modes import TABLE_MODES, classify_query, find_query_refusal, named_subjects
-from contracts.catalogue import Description, Field, Query, parse_query, source_fields
-from contracts.limits import Limits
+from contracts.catalogue import Description, Field, Query, QueryRefused, parse_query, source_fields
 from ledger.codec import encode
 from unit.contracts.harness import PROVIDER, Scenario, grant_request, offer
 
 IMPERSONAL = Description("Trees", "", (Field("number", "integer", ""),), None)
-NUMBERED = Description(
-    "Marriages",
-    "",
-    (Field("person", "integer", ""), Field("spouse", "integer", "", about="spouse")),
-    "person",
-    resident("person"),
-)
+MIXED = replace(MARRIAGES, subject_kinds=(("person", "resident"), ("spouse", "local")))
 
 
 def parse(where: Any, description: Description = MARRIAGES) -> Query:
@@ -35,7 +28,6 @@ def parse(where: Any, description: Description = MARRIAGES) -> Query:
     [
         (parse({"person": "A", "income": {">": 1}}), "lookup"),
         (parse({"spouse": {"in": ["A"]}}), "lookup"),
-        (parse({"person": {">=": 1, "<=": 1}}, NUMBERED), "search"),
         (parse({"income": 1}), "search"),
         (parse({}), "export"),
         (parse({"number": 1}, IMPERSONAL), "lookup"),
@@ -46,9 +38,16 @@ def test_query_is_classified_by_its_conditions(query: Query, mode: str) -> None:
     assert classify_query(query) == mode
 
 
-def test_all_named_identifiers_are_normalized() -> None:
-    query = parse({"person": {"=": " 1x", "in": ["1X", "é\t"]}, "spouse": "b", "district": "c"})
-    assert named_subjects(query) == {"1X", "é", "B"}
+def test_only_a_local_number_gets_a_prefix() -> None:
+    query = parse({"person": "1001", "spouse": {"in": ["1001", "e\u0301 "]}}, MIXED)
+    assert named_subjects(query) == {"1001", "spouse:1001", "spouse:\u00e9 "}
+
+
+@pytest.mark.parametrize("name", ["person", "spouse"])
+@pytest.mark.parametrize("operand", [1001, {"in": [1001]}, {">=": "1001"}, None])
+def test_identifier_is_only_compared_with_equal_strings(name: str, operand: Any) -> None:
+    with pytest.raises(QueryRefused, match=name):
+        parse({name: operand}, MIXED)
 
 
 @pytest.mark.parametrize(
@@ -56,21 +55,12 @@ def test_all_named_identifiers_are_normalized() -> None:
     [
         (("search",), parse({"income": 1}), True),
         (("search",), parse({"person": "A"}), False),
-        (("export", "search"), parse({"spouse": {">": 1}}, NUMBERED), False),
-        (("lookup",), parse({"person": 1, "spouse": {">": 1}}, NUMBERED), False),
-        (("lookup", "search"), parse({"person": {">": 1}}, NUMBERED), True),
+        (("export", "search"), parse({"spouse": "A"}, MIXED), False),
         (("lookup", "search"), parse({}), False),
     ],
 )
 def test_grant_restricts_modes_and_identifiers(modes: Any, query: Query, is_allowed: bool) -> None:
     assert (find_query_refusal(grant_request(modes=modes), query) is None) == is_allowed
-
-
-def test_range_cannot_pin_an_identifier_under_a_limit_on_persons() -> None:
-    terms = replace(grant_request(modes=("lookup", "search")), limits=Limits(subjects_max=1))
-    refusal = find_query_refusal(terms, parse({"person": {">=": 1, "<=": 1}}, NUMBERED))
-    assert refusal is not None
-    assert refusal.code == "mode-not-granted"
 
 
 def test_grant_counts_searches_and_exports() -> None:
@@ -92,16 +82,23 @@ def with_field(field: Field) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("changes", "code"),
     [
-        (with_field(Field("child", "text", "", "child")), None),
+        (
+            with_field(Field("child", "text", "", "child"))
+            | {"subject_kinds": resident("child", "person", "spouse")},
+            None,
+        ),
+        (with_field(Field("child", "text", "", "child")), "invalid-dataset"),
         (with_field(Field("child", "integer", "", "child")), "invalid-dataset"),
         (with_field(Field("age", "integer", "", "nobody")), "invalid-dataset"),
         (with_field(Field("age", "integer", "", "district")), "invalid-dataset"),
         (with_field(Field("born", "date", "", "born")), "invalid-dataset"),
         (with_field(Field("person", "text", "", "spouse")), "invalid-dataset"),
-        ({"normalization": ("lowercase", "uppercase")}, "invalid-dataset"),
+        ({"subject_kinds": ()}, "invalid-dataset"),
+        ({"subject_kinds": resident("district", "person", "spouse")}, "invalid-dataset"),
+        ({"subject_kinds": MARRIAGES.subject_kinds[::-1]}, "invalid-dataset"),
         (with_field(Field("district", "text", "", "spouse")), "incompatible-change"),
         (with_field(Field("spouse_income", "integer", "")), "incompatible-change"),
-        ({"normalization": ("trim",)}, "incompatible-change"),
+        ({"subject_kinds": MIXED.subject_kinds}, "incompatible-change"),
         ({"change_field": "missing"}, "invalid-dataset"),
         ({"change_field": "district"}, "invalid-dataset"),
         ({"change_field": "spouse_income"}, "invalid-dataset"),

@@ -57,6 +57,7 @@ def test_request_creates_grant_with_record_id_on_both_lists(scenario: Scenario) 
         pending=waits,
         emergency=None,
         events=EMPTY_LIST.append([record.record_id]),
+        coverage="full",
     )
     assert known.latest_request == grant_request()
     where = f"{PROVIDER}/{DATASET}".encode()

@@ -323,7 +323,7 @@ def test_partial_approval_cannot_add_a_limit_on_persons(scenario: Scenario) -> N
 @pytest.mark.usefixtures("persons")
 def test_emergency_is_refused_only_for_a_service_about_people(scenario: Scenario) -> None:
     assert_points_to_http_tables(scenario, emergency(scenario, **EVERYTHING), "emergency-too-broad")
-    document = encode(replace(describe(FIND), subject_field=None))
+    document = encode(replace(describe(FIND), subject_field=None, subject_kinds=()))
     maps = offer("maps", classification="internal")
     scenario.accept(scenario.sign(PROVIDER, "dataset.publish", maps, document=document))
     scenario.accept(emergency(scenario, dataset="maps", fields=("find",), modes=("call",)))

@@ -428,7 +428,7 @@ def test_backup_from_newer_version_is_rejected(
     with monkeypatch.context() as later:
         later.setattr(backup, "VERSION", 6)
         file = make_backup(node_dir)
-    assert "its format version is 5; this release supports 4" in run_failing(
+    assert "its format version is 6; this release supports 5" in run_failing(
         "backup", "--verify", file
     )
 

@@ -7,7 +7,7 @@ from contracts.catalogue import Dataset
 from contracts.services import Call, Operation, Parameter, SubjectLocator
 from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import CallRefused, HttpRequest
-from unit.node.gateway.protocols.datasets import JSON, build_dataset
+from unit.node.gateway.protocols.datasets import JSON, PATTERNS, build_dataset
 
 FIND = Operation(
     "find",
@@ -29,7 +29,7 @@ STRICT = {
 def parse(target: str, body: str = "", media_type: str = JSON, dataset: Dataset = DATASET) -> Call:
     path, _, query = target.partition("?")
     request = HttpRequest("POST", path, query, (("content-type", media_type),), body.encode())
-    return parse_request(dataset, request).call
+    return parse_request(dataset, request, PATTERNS).call
 
 
 def test_undeclared_parameter_and_body_pass() -> None:
@@ -74,3 +74,19 @@ def test_value_that_is_no_identifier_passes_and_names_nobody(value: str) -> None
 
 def test_repeated_parameter_names_each_person() -> None:
     assert parse("/persons?id=2&%69d=1&id=").subjects == ("1", "2")
+
+
+@pytest.mark.parametrize(
+    ("written", "tagged"),
+    [("ee1", "EE1"), ("%20EE1", "EE1"), ("007", "7"), ("1E23", "1E23"), ("x", "not-a-number:x")],
+)
+def test_call_is_forwarded_as_written_and_tags_the_official_spelling(
+    written: str, tagged: str
+) -> None:
+    call = parse(f"/persons?id={written}")
+    assert (call.query, call.subjects) == (f"id={written}", (tagged,))
+
+
+def test_local_number_of_a_service_is_no_resident_number() -> None:
+    patients = replace(DATASET, subject_kinds=(("id", "local"),))
+    assert parse("/persons?id=7&id=07", dataset=patients).subjects == ("id:07", "id:7")

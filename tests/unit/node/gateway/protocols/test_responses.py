@@ -9,7 +9,7 @@ from contracts.services import Operation, SubjectLocator
 from node.gateway.protocols.headers import build_response_head
 from node.gateway.protocols.messages import InvalidResponse
 from node.gateway.protocols.responses import find_subjects
-from unit.node.gateway.protocols.datasets import JSON, build_dataset
+from unit.node.gateway.protocols.datasets import JSON, PATTERNS, build_dataset
 
 GET = Operation(
     "get",
@@ -18,7 +18,7 @@ GET = Operation(
     "/persons/{id}",
     response_subjects=(SubjectLocator("json", "$.parents[*].id"), SubjectLocator("xml", "/a/id")),
 )
-DATASET = build_dataset(GET, normalization=("unpad",))
+DATASET = build_dataset(GET)
 XML, MTOM = "application/xml", 'multipart/related; boundary=edge; start="<root>"'
 PARENTS = b'{"id": "1", "parents": [{"id": "02", "kin": {"id": "4"}}, {"id": 3}, {}]}'
 ROOT_PART = b"--edge\r\nContent-ID: <root>\r\n\r\n<a><id>2</id></a>\r\n--edge\r\n\r\n"
@@ -27,7 +27,9 @@ ROOT_PART = b"--edge\r\nContent-ID: <root>\r\n\r\n<a><id>2</id></a>\r\n--edge\r\
 def find(body: bytes, content_type: str = JSON) -> set[str]:
     """Check that a body passes unchanged, and return the persons in it."""
     chunks = (body[offset : offset + 7] for offset in range(0, len(body), 7))
-    subjects, released = find_subjects(DATASET, GET, content_type, chunks, parse_bytes_max=200)
+    subjects, released = find_subjects(
+        DATASET, GET, content_type, chunks, patterns=PATTERNS, parse_bytes_max=200
+    )
     assert b"".join(released) == body
     return subjects
 
@@ -91,7 +93,9 @@ def test_root_part_is_searched_whatever_the_size_of_the_attachments() -> None:
 )
 def test_large_body_is_not_read_ahead(media_type: str, chunks_read: int) -> None:
     chunks: Iterator[bytes] = chain([ROOT_PART], repeat(bytes(100), 99))
-    find_subjects(DATASET, GET, media_type, chunks, parse_bytes_max=len(ROOT_PART))
+    find_subjects(
+        DATASET, GET, media_type, chunks, patterns=PATTERNS, parse_bytes_max=len(ROOT_PART)
+    )
     assert len(list(chunks)) == 100 - chunks_read
 
 

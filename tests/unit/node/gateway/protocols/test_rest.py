@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
 from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from unit.node.gateway.protocols.datasets import FORM, JSON, build_dataset
+from unit.node.gateway.protocols.datasets import FORM, JSON, PATTERNS, build_dataset
 
 MULTIPART = "multipart/form-data; boundary=b"
 IN_PATH = (SubjectLocator("path", "id"),)
@@ -71,7 +71,7 @@ OPERATIONS = (
 )
 
 
-DATASET = build_dataset(*OPERATIONS, normalization=("uppercase",))
+DATASET = build_dataset(*OPERATIONS)
 
 
 def parse(
@@ -81,10 +81,10 @@ def parse(
     path, _, query = target.partition("?")
     data = body.encode() if isinstance(body, str) else body
     request = HttpRequest(method, path, query, (("content-type", media_type), *headers), data)
-    parsed = parse_request(DATASET, request)
+    parsed = parse_request(DATASET, request, PATTERNS)
     call = parsed.call
     forwarded = HttpRequest(call.method, call.path, call.query, call.headers, data)
-    assert parse_request(DATASET, forwarded) == parsed, "the provider reads the same call"
+    assert parse_request(DATASET, forwarded, PATTERNS) == parsed, "the provider reads the same call"
     return parsed
 
 
@@ -97,7 +97,7 @@ def multipart(*parts: str) -> str:
     [
         ("GET /persons/a-1", "", JSON, "get", ("A-1",)),
         ("GET /persons/010101%2B123A", "", JSON, "get", ("010101+123A",)),
-        ("GET /persons/756.1234.5678.97", "", JSON, "get", ("756.1234.5678.97",)),
+        ("GET /persons/756.1234.5678.97", "", JSON, "get", ("not-a-number:756.1234.5678.97",)),
         ("GET /persons/all", "", JSON, "everybody", ()),
         ("GET /persons/1.json", "", JSON, "get", ("1",)),
         ("GET /persons?name=a;id=1", "", JSON, "list", ("1",)),
@@ -305,7 +305,7 @@ def test_media_type_of_post_without_body_is_forwarded_unless_it_has_parameters(
 ) -> None:
     dataset = build_dataset(Operation("lock", "write", "POST", "/lock"))
     request = HttpRequest("POST", "/lock", "", (("content-type", media_type),), b"")
-    assert parse_request(dataset, request).call.headers == request.headers * is_forwarded
+    assert parse_request(dataset, request, PATTERNS).call.headers == request.headers * is_forwarded
 
 
 def test_only_declared_headers_are_forwarded_and_never_credentials() -> None:
@@ -345,10 +345,10 @@ def test_request_that_could_name_others_keeps_its_person(
 def test_variable_does_not_reach_an_unpublished_path(path: str) -> None:
     assert DATASET.service is not None
     request = HttpRequest("GET", path, "", (), b"")
-    assert parse_request(DATASET, request).operation.name == "first"
+    assert parse_request(DATASET, request, PATTERNS).operation.name == "first"
     service = replace(DATASET.service, unpublished_paths=("/a/export", "/a/{x}/history"))
     with pytest.raises(CallRefused):
-        parse_request(replace(DATASET, service=service), request)
+        parse_request(replace(DATASET, service=service), request, PATTERNS)
 
 
 @pytest.mark.parametrize("value", ["urn:passport|7", "Practitioner/7", "/persons/7/"])

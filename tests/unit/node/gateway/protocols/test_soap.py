@@ -23,6 +23,7 @@ from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequ
 from node.gateway.protocols.responses import find_subjects
 from node.gateway.protocols.soap import NAMESPACES, Version, encode_fault
 from node.gateway.protocols.xroad import XRoadHeader
+from unit.node.gateway.protocols.datasets import PATTERNS
 
 SOAP_12 = "application/soap+xml"
 XROAD = build_xroad_header()
@@ -32,7 +33,19 @@ MTOM = 'multipart/related; type="application/xop+xml"; boundary=edge; start="<ro
 def build_dataset(service: Service) -> Dataset:
     offer = DatasetOffer("people", "personal", "conditional", True)
     return Dataset(
-        "tax", offer, "People", (), "ssn", bytes(32), 1, "offered", 1, 0, service=service
+        "tax",
+        offer,
+        "People",
+        (),
+        "ssn",
+        bytes(32),
+        1,
+        "offered",
+        1,
+        0,
+        (),
+        (("ssn", "resident"),),
+        service=service,
     )
 
 
@@ -40,14 +53,21 @@ def parse(
     body: bytes, content_type: str = "text/xml", *actions: str, service: Service = SERVICE
 ) -> ParsedRequest:
     headers = (("content-type", content_type), *(("soapaction", each) for each in actions))
-    return calls.parse_request(build_dataset(service), HttpRequest("POST", "", "", headers, body))
+    return calls.parse_request(
+        build_dataset(service), HttpRequest("POST", "", "", headers, body), PATTERNS
+    )
 
 
 def respond(body: bytes, content_type: str = "text/xml") -> set[str]:
     """Check that a response is released unchanged, and return the persons in it."""
     chunks = (body[offset : offset + 100] for offset in range(0, len(body), 100))
     subjects, released = find_subjects(
-        build_dataset(SERVICE), SERVICE.operations[2], content_type, chunks, parse_bytes_max=4000
+        build_dataset(SERVICE),
+        SERVICE.operations[2],
+        content_type,
+        chunks,
+        patterns=PATTERNS,
+        parse_bytes_max=4000,
     )
     assert b"".join(released) == body
     return subjects
@@ -160,7 +180,7 @@ def test_headers_that_contradict_the_body_are_refused(
 def test_a_request_cannot_choose_an_operation_by_url(target: tuple[str, str, str]) -> None:
     request = HttpRequest(*target, (("content-type", "text/xml"),), build_envelope())
     with pytest.raises(CallRefused, match="without a path"):
-        calls.parse_request(build_dataset(SERVICE), request)
+        calls.parse_request(build_dataset(SERVICE), request, PATTERNS)
 
 
 def test_operations_with_one_element_are_told_apart_by_action_or_service_code() -> None:

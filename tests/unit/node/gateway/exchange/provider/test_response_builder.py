@@ -12,7 +12,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from hypothesis import given, note, settings
 from hypothesis import strategies as st
-from support.provider_pipeline import FIELDS, Outcome, Pipeline, write_source
+from msgspec.structs import replace
+from support.provider_pipeline import FIELDS, MARRIAGES, Outcome, Pipeline, write_source
 
 from contracts.access_modes import TABLE_MODES
 from contracts.catalogue import QueryRefused
@@ -160,12 +161,52 @@ def test_persons_beyond_limit_are_tagged_but_not_counted(
 
 @pytest.mark.parametrize("suffix", ["db", "csv"])
 def test_lookup_finds_every_spelling(pipeline: Pipeline, directory: Path, suffix: str) -> None:
-    spellings = ["AX", "ax", "Ax ", "AX\t", "\u3000aX", "A X", "BX"]
+    spellings = ["AX", "ax", "AX ", "ax ", "A X", "BX"]
     rows = [(person, "Hill", income, None, None) for income, person in enumerate(spellings)]
     with pipeline.session(new_source(directory, rows, suffix)) as session:
-        outcome = session.request(["income", "person"], {"where": {"person": " ax"}})
-    assert outcome.rows == [[income, "AX"] for income in range(5)]
+        outcome = session.request(["income", "person"], {"where": {"person": "AX"}})
+    assert outcome.rows == [[income, "AX"] for income in range(4)]
     assert set(outcome.tagged) == {"AX"}
+
+
+@pytest.mark.parametrize("operand", ["ax", "AX ", "A", "AX\n", "spouse:BX", {"in": ["AX", "b"]}])
+def test_malformed_number_is_refused_without_a_receipt(
+    pipeline: Pipeline, directory: Path, operand: Any
+) -> None:
+    with pipeline.session(new_source(directory)) as session:
+        outcome = session.request(["income"], {"where": {"person": operand}})
+    assert (error_code(outcome), outcome.mode) == ("query-refused", None)
+    assert "(Initials); write it in the format [A-Z]{2}" in str(outcome.error)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "row_filter", "rows"),
+    [
+        ({}, (), [[2]]),
+        ({"spouse_income": 9}, (), []),
+        ({}, (RowCondition("district", "=", ("Lake",)),), []),
+    ],
+)
+def test_lookup_by_local_number_always_tags_the_resident_of_its_row(
+    tmp_path: Path, conditions: dict[str, int], row_filter: Any, rows: Any
+) -> None:
+    mixed = replace(MARRIAGES, subject_kinds=(("person", "resident"), ("spouse", "local")))
+    with (
+        closing(Pipeline(tmp_path, [*PEOPLE, "spouse:BX"], mixed)) as pipeline,
+        pipeline.session(new_source(tmp_path), row_filter=row_filter) as session,
+    ):
+        outcome = session.request(["spouse_income"], {"where": {"spouse": "BX"} | conditions})
+    assert (outcome.rows, set(outcome.tagged)) == (rows, {"AX", "spouse:BX"})
+
+
+def test_unreadable_cell_is_released_as_stored_and_tags_no_resident(tmp_path: Path) -> None:
+    source = new_source(tmp_path, [("AX", "Hill", 1, "B.X.", 2)])
+    with (
+        closing(Pipeline(tmp_path, [*PEOPLE, "not-a-number:B.X."])) as pipeline,
+        pipeline.session(source) as session,
+    ):
+        outcome = session.request(["spouse"], {"where": {"person": "AX"}})
+    assert (outcome.rows, set(outcome.tagged)) == ([["B.X."]], {"AX", "not-a-number:B.X."})
 
 
 QUERIES: dict[str, dict[str, Any]] = {
