@@ -43,6 +43,8 @@ def _list_terms(details: dict[str, Any], pending: GrantRequest | None = None) ->
         consumer=details["consumer"],
         situation=details["emergency"]["situation"] if details["emergency"] else "",
         in_my_data=details["in_my_data"],
+        subject_field=details["subject_field"],
+        local_fields=details["local_fields"],
         is_external=details["reported"],
         margin_ms=details["disclosed_from_ms"] - details["deferred_until_ms"],
     )

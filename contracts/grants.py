@@ -18,7 +18,7 @@ an exchange and `is_overdue` whether a decision is late, so a grant expires with
 `contracts.grant_lifecycle` has the contracts that change a grant's status.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
@@ -789,18 +789,31 @@ def _check_dataset_available(
 
 
 def derive_coverage(dataset: Dataset, fields: Iterable[str]) -> Coverage | None:
-    """Return the coverage of a grant of some fields, or None if the dataset has no subject field.
+    """Return the coverage of a grant of some fields, or None if the dataset has no subjects."""
+    return classify_coverage(dataset.subject_field, list_local_fields(dataset), fields)
+
+
+def list_local_fields(dataset: Dataset) -> list[str]:
+    """Return the local subject fields and the fields that are about their subjects, sorted."""
+    local = [name for name, kind in dataset.subject_kinds if kind == "local"]
+    about = dict(dataset.about)
+    names = [name for name, _ in dataset.fields if about.get(name, dataset.subject_field) in local]
+    return sorted({*local, *names})
+
+
+def classify_coverage(
+    subject_field: str | None, local_fields: Collection[str], fields: Iterable[str]
+) -> Coverage | None:
+    """Like `derive_coverage`, given a dataset's primary subject field and `list_local_fields`.
 
     The primary subject field always counts, because a query may use it without a grant for it.
     """
-    if dataset.subject_field is None:
+    if subject_field is None:
         return None
-    about, kinds = dict(dataset.about), dict(dataset.subject_kinds)
-    tagged = [dataset.subject_field, *(about[name] for name in fields if name in about)]
-    is_resident = [kinds[name] == "resident" for name in tagged]
-    if all(is_resident):
-        return "full"
-    return "partial" if any(is_resident) else "none"
+    is_local = [name in local_fields for name in (subject_field, *fields)]
+    if all(is_local):
+        return "none"
+    return "partial" if any(is_local) else "full"
 
 
 def needs_consent(view: View, request: GrantRequest, dataset: Dataset) -> bool:

@@ -14,6 +14,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
+from contracts.coverage import is_searched
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags
 from contracts.grants import Grant, get_grant
 from contracts.ledger_reader import read_item
@@ -267,7 +268,8 @@ class VerifiableAccessLog(Format, frozen=True):
         covered: The index's list of covered grants.
         identifiers: The person's identifiers, the current one first.
         accesses: For each identifier, the accesses under each covered grant and epoch, except for
-            epochs that have expired since, or whose private key was lost.
+            epochs that have expired since, or whose private key was lost. Grants outside the
+            search (`contracts.coverage`) are left out.
         terms: The encoded `AccessTerms` that these accesses refer to, sorted by digest.
     """
 
@@ -300,6 +302,8 @@ class VerifiableAccessLog(Format, frozen=True):
         identifiers: Sequence[str],
         published: IndexState | None,
         check_cancelled: Callable[[], None] = lambda: None,
+        *,
+        dataset: str | None = None,
     ) -> bool:
         """Verify that this is the person's access log in a provider's index.
 
@@ -307,6 +311,7 @@ class VerifiableAccessLog(Format, frozen=True):
             view: The state, of which only the covered grants are read.
             published: The index with this period and cutoff, as recorded on the ledger.
             check_cancelled: Called before each grant. It stops the work by raising an exception.
+            dataset: For local numbers, the "publisher/name" of their dataset.
 
         Returns:
             False if accesses may be missing because the provider did not use an earlier tag key
@@ -339,7 +344,7 @@ class VerifiableAccessLog(Format, frozen=True):
                 has_expired = grant.expiry is not None and epoch <= grant.expiry.epoch
                 if proof is not None:
                     proof.check(identifier, key=key, root=root)
-                elif has_expired:
+                elif has_expired or not is_searched(grant, dataset):
                     continue
                 elif epoch < grant.subjects_epoch:
                     is_exhaustive = False

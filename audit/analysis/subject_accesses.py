@@ -16,6 +16,7 @@ from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
 from contracts.catalogue import parse_dataset
+from contracts.coverage import find_uncovered, is_searched
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
 from contracts.periods import Period, get_cutoff_ms, get_provider_periods
 from contracts.retention import get_due_ms, get_holds
@@ -107,26 +108,39 @@ def list_retained_periods(mirror: Mirror) -> dict[str, list[int]]:
 class SubjectAudit:
     """Collects the accesses to one person's data from the providers' responses.
 
+    Attributes:
+        uncovered: The datasets that a search for a resident number covers partly or not at all.
+
     Args:
+        identifier: As returned by `common.subject_search.parse_searched_number`.
+        dataset: For a local number, the "publisher/name" of the only dataset to search.
         now_ms: The Unix time of the responses. Periods may have expired since the mirror's sync.
     """
 
-    def __init__(self, mirror: Mirror, identifier: str, *, now_ms: int) -> None:
+    def __init__(
+        self, mirror: Mirror, identifier: str, *, dataset: str | None = None, now_ms: int
+    ) -> None:
         self._now_ms = now_ms
         self._mirror_ms = mirror.status.time_ms
         self._view = mirror
         self._mirror = mirror
         self._identifier = identifier
+        self._searched_dataset = dataset
         self._datasets = {
-            f"{dataset.publisher}/{dataset.offer.name}": dataset
-            for dataset in map(parse_dataset, self._scan(b"dataset/"))
-            if dataset.subject_field is not None or dataset.is_personal
+            f"{each.publisher}/{each.offer.name}": each
+            for each in map(parse_dataset, self._scan(b"dataset/"))
+            if each.subject_field is not None or each.is_personal
         }
+        if dataset is not None:
+            self._datasets = {dataset: self._datasets[dataset]}
         self._grants = {
             grant.grant_id: grant
             for grant in map(parse_grant, self._scan(b"grant/"))
             if grant.exchanges and grant.request.dataset_name in self._datasets
         }
+        self.uncovered = (
+            {} if dataset else find_uncovered(self._datasets.values(), self._grants.values())
+        )
         self._terms = {row[:2]: row[2:] for row in mirror.database.query(_TERMS_SQL).rows}
         self._accesses: dict[bytes, Access] = {}
         self._coverage: list[Coverage] = []
@@ -240,7 +254,9 @@ class SubjectAudit:
         if self._may_have_expired_since_sync(log):
             return [f"it left out accesses that may have expired ({_SYNC_REMEDY})"]
         index = get_index(self._view, provider, period.number, until_ms)
-        is_exhaustive = log.check(self._view, provider, [self._identifier], index)
+        is_exhaustive = log.check(
+            self._view, provider, [self._identifier], index, dataset=self._searched_dataset
+        )
         assert index is not None, "the log was verified"
         self._check_covered_grants(provider, period, log)
         for grant_id, accesses in log.list_accesses():
@@ -268,7 +284,9 @@ class SubjectAudit:
         proven = {(proof.grant_id, proof.epoch) for proofs in log.accesses for proof in proofs}
         for grant_id, epoch in log.tag_keys.keys() - proven:
             grant = self._grants.get(grant_id)
-            if grant is None or get_holds(self._view, grant):
+            if grant is None or not is_searched(grant, self._searched_dataset):
+                continue
+            if get_holds(self._view, grant):
                 continue
             key = grant.get_tag_epoch(epoch)
             if key is not None and get_due_ms(self._view, grant, key.period) <= self._now_ms:
@@ -303,9 +321,10 @@ class SubjectAudit:
     ) -> None:
         grant = self._grants.get(grant_id)
         if grant is None or grant.request.provider != provider:
-            raise ProofMismatch(
-                "access log", f"grant {grant_id.hex()} is not for data of {provider}"
-            )
+            source = self._searched_dataset or provider
+            raise ProofMismatch("access log", f"grant {grant_id.hex()} is not for data of {source}")
+        if not is_searched(grant, self._searched_dataset):
+            raise ProofMismatch("access log", f"grant {grant_id.hex()} has no resident numbers")
         time_ms, line, receipt = read_access(self._mirror.ledger.get, grant_id, access_id)
         row = self._describe(grant, line.version, line.mode, fields, evidence)
         self._accesses[access_id] = row._replace(

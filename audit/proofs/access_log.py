@@ -7,6 +7,7 @@ This module performs no I/O. `client/concordat_client/browser/access-log.js` der
 | time, purpose, mode and fields          | the person's items in the provider's usage index    |
 | consumer, dataset and purpose in words  | the state of the grant under which they are listed  |
 | searches, exports, calls and row filter | the state of every grant that the index covers      |
+| datasets that are not fully covered     | the coverage of the same grants                     |
 | which periods exist, and what expired   | every provider's periods in the state               |
 | completeness                            | the state of the indexes and their recounts         |
 """
@@ -19,6 +20,7 @@ from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import AccessLogStatement, InvalidProof
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.coverage import describe_uncovered, find_uncovered_by_grants
 from contracts.grants import Grant, get_grant
 from contracts.periods import Period, get_period
 from contracts.row_filters import RowCondition, format_row_filter
@@ -74,6 +76,10 @@ def describe_access_log(statement: AccessLogStatement, certified: CertifiedView)
     is_confirmed = all(each["is_newest"] and each["confirmed"] for each in providers)
     has_all_lookups = bool(providers) and is_whole and is_confirmed
     noticed = list_noticed_grants(certified, logs.values())
+    has_calls = any(grant.calls for grant in noticed)
+    uncovered = find_uncovered_by_grants(
+        _require_grant(certified, bytes.fromhex(listed.grant_id)) for listed in statement.grants
+    )
     facts: _Facts = {
         "identifiers": list(identifiers),
         "period": covered[0].number if len(covered) == 1 else statement.period,
@@ -81,11 +87,12 @@ def describe_access_log(statement: AccessLogStatement, certified: CertifiedView)
         "providers": providers,
         "accesses": sorted(accesses, key=lambda entry: -entry["time_ms"]),
         "notices": list(map(_describe_notice, noticed)),
+        "uncovered": uncovered,
         "from_ms": periods.from_ms,
         "until_ms": _find_end_ms(providers),
         "is_whole": is_whole,
         "has_all_lookups": has_all_lookups,
-        "is_complete": has_all_lookups and not any(grant.calls for grant in noticed),
+        "is_complete": has_all_lookups and not has_calls and not uncovered,
     }
     return tuple(_to_sentences(facts)), facts
 
@@ -217,15 +224,20 @@ def _to_sentences(facts: _Facts) -> Iterator[str]:
         yield "This access log is incomplete: accesses may be missing."
     if facts["identifiers"]:
         yield f"This is the access log of the person with ID number {facts['identifiers'][0]}."
+    if former := facts["identifiers"][1:]:
+        yield f"It includes the person's former numbers: {', '.join(former)}."
     yield from _format_periods(facts)
     until = format_time(facts["until_ms"])
     if facts["is_complete"]:
         yield f"For these departments, the log is complete up to {until}."
     elif facts["has_all_lookups"]:
-        yield f"For these departments, the log has every lookup in a table up to {until}."
-        yield "A service call may have concerned this person without having an entry."
+        scope = ", except in the datasets below" if facts["uncovered"] else ""
+        yield f"For these departments, the log has every lookup in a table up to {until}{scope}."
+        if any(notice["calls"] for notice in facts["notices"]):
+            yield "A service call may have concerned this person without having an entry."
     else:
         yield "The log is not proven to be complete."
+    yield from describe_uncovered(facts["uncovered"])
     if facts["from_ms"]:
         yield f"Accesses before {format_time(facts['from_ms'])} may have expired and be left out."
     yield from map(_format_access, facts["accesses"])

@@ -289,6 +289,7 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
     grant = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
     request = grant.request
     reason = f" for the reason: {grant.reason}" if grant.reason else ""
+    coverage = f" Coverage by residents' access logs: {grant.coverage}." if grant.coverage else ""
     # The structs convert to arrays, so the field names have to be added back.
     facts: dict[str, Any] = msgspec.to_builtins(grant, builtin_types=(bytes,))
     names = grant.__struct_fields__
@@ -305,7 +306,7 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
         f"Legal basis: {explain_term(request.legal_basis, request.legal_reference)}.",
         f"Access modes: {', '.join(request.modes)}. "
         f"Row filter: {format_row_filter(request.row_filter) or 'none'}. "
-        f"Applications: {', '.join(request.applications) or 'none (stewards only)'}.",
+        f"Applications: {', '.join(request.applications) or 'none (stewards only)'}.{coverage}",
         f"It was {grant.status} at height {grant.decided.height} by "
         f"{grant.decided.department} ({grant.decided.actor}){reason}.",
         *(

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Iterable
 from dataclasses import asdict
 from pathlib import Path
 
@@ -19,14 +20,11 @@ from cli.output import (
     collapse_whitespace,
     output_options,
 )
+from common.subject_search import InvalidSearch, parse_searched_number
+from contracts.coverage import describe_uncovered
 from contracts.usage_index_proofs import SubjectAccesses
 from ledger.timestamps import format_time
 
-COMPLETE = "The list is complete for these periods."
-LOOKUPS_ONLY = (
-    "The list has every lookup in a table for these periods. "
-    "A service call may have concerned the person without being listed."
-)
 INCOMPLETE = "The list may be INCOMPLETE."
 
 LEGEND = (
@@ -52,6 +50,12 @@ LEGEND = (
     required=True,
     help="A provider's node and its auditor token or @FILE. Repeatable, with a token for each.",
 )
+@click.option(
+    "--dataset",
+    metavar="PUBLISHER/NAME",
+    help="Search only this dataset, for one of its local numbers, such as a patient number.",
+)
+@click.option("--field", help="The local number's field, if the dataset has several.")
 @target_options
 @mirror_option
 @output_options
@@ -59,11 +63,16 @@ def subject(
     identifier: str | None,
     reason: str,
     providers: tuple[str, ...],
+    dataset: str | None,
+    field: str | None,
     token: str | None,
     mirror_path: Path,
     output: Output,
 ) -> None:
     """List the recorded accesses to one person's data.
+
+    IDENTIFIER is a resident number or, with --dataset, a local number. The result for a resident
+    number names the datasets that it does not fully cover.
 
     Omit IDENTIFIER or pass - to enter it at a prompt or on standard input, which keeps it out of
     the shell's history. Each provider logs the reason, but not the person, on the ledger before it
@@ -82,30 +91,35 @@ def subject(
         --provider https://registry.example=@registry.token \\
         --provider https://health.example=@health.token
     """
-    targets = [each.partition("=") for each in dict.fromkeys(providers)]
-    if token is not None and len(targets) > 1 and not all(own_token for _, _, own_token in targets):
-        # A node could replay a shared token at its issuer.
-        raise click.UsageError("pass each provider's own token: --provider URL=@FILE")
-    clients = [connect(url, own_token or token) for url, _, own_token in targets]
+    clients = _connect_providers(providers, token, dataset)
+    number = _read_identifier(identifier)
     with Mirror.open(mirror_path) as mirror:
         periods = list_retained_periods(mirror)
-    identifier = _read_identifier(identifier)
-    responses, failures = _fetch_accesses(clients, periods, identifier, reason)
+        identifier = _parse_number(mirror, number, dataset, field)
+    search = {"identifier": number, "dataset": dataset, "field": field, "reason": reason}
+    responses, failures = _fetch_accesses(clients, periods, search)
     with Mirror.open(mirror_path) as mirror:
-        audit = SubjectAudit(mirror, identifier, now_ms=time.time_ns() // 1_000_000)
+        now_ms = time.time_ns() // 1_000_000
+        audit = SubjectAudit(mirror, identifier, dataset=dataset, now_ms=now_ms)
         for url, provider_responses in responses:
             audit.add(provider_responses, url)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
     has_all_lookups = not failures and not any(each.gaps for each in coverage)
-    is_complete = has_all_lookups and not any(row.mode == "call" for row in rows)
-    verdict = COMPLETE if is_complete else LOOKUPS_ONLY if has_all_lookups else INCOMPLETE
-    if output.is_table and not has_all_lookups:
+    has_calls = any(row.mode == "call" for row in rows)
+    verdict = INCOMPLETE
+    if has_all_lookups:
+        verdict = _state_verdict(dataset, has_uncovered=bool(audit.uncovered), has_calls=has_calls)
+    elif output.is_table:
         output.note(f"{verdict} The reasons follow the list.")
-    lines = (verdict, *failures, *map(_describe, coverage), *LEGEND, describe_status(status))
+    lines = [verdict, *describe_uncovered(audit.uncovered), *failures]
+    lines += (_describe(each, dataset, audit.uncovered) for each in coverage)
+    lines += (*LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
     extra = {
         "has_all_lookups": has_all_lookups,
-        "is_complete": is_complete,
+        "is_complete": has_all_lookups and not has_calls and not audit.uncovered,
+        "dataset": dataset,
+        "uncovered": audit.uncovered,
         "providers": [asdict(each) for each in coverage],
         "failures": failures,
         "verified": status_json(status),
@@ -115,6 +129,40 @@ def subject(
         raise SystemExit(ExitCode.FINDING)
     if not has_all_lookups:
         raise SystemExit(ExitCode.UNCONFIRMED)
+
+
+def _connect_providers(
+    providers: tuple[str, ...], token: str | None, dataset: str | None
+) -> list[Client]:
+    targets = [each.partition("=") for each in dict.fromkeys(providers)]
+    if dataset is not None and len(targets) > 1:
+        raise click.UsageError("with --dataset, pass only its publisher as --provider")
+    if token is not None and len(targets) > 1 and not all(own_token for _, _, own_token in targets):
+        # A node could replay a shared token at its issuer.
+        raise click.UsageError("pass each provider's own token: --provider URL=@FILE")
+    return [connect(url, own_token or token) for url, _, own_token in targets]
+
+
+def _parse_number(mirror: Mirror, number: str, dataset: str | None, field: str | None) -> str:
+    try:
+        return parse_searched_number(mirror, number, dataset=dataset, field=field)
+    except InvalidSearch as error:
+        remedy = "Correct the number, --dataset or --field, or run `concordat audit sync` first."
+        raise CommandError(str(error), remedy) from None
+
+
+def _state_verdict(dataset: str | None, *, has_uncovered: bool, has_calls: bool) -> str:
+    """Describe a list for which every provider has proven its part."""
+    verdict = "The list is complete for these periods"
+    if has_uncovered or has_calls:
+        verdict = "The list has every lookup in a table for these periods"
+    if dataset is not None:
+        verdict += f", but only for this number in {dataset}"
+    if has_uncovered:
+        verdict += ", except in the datasets below (search them with --dataset)"
+    if has_calls:
+        return f"{verdict}. A service call may have concerned the person without being listed."
+    return f"{verdict}."
 
 
 def _read_identifier(argument: str | None) -> str:
@@ -128,7 +176,7 @@ def _read_identifier(argument: str | None) -> str:
 
 
 def _fetch_accesses(
-    clients: list[Client], periods: dict[str, list[int]], identifier: str, reason: str
+    clients: list[Client], periods: dict[str, list[int]], search: dict[str, str | None]
 ) -> tuple[list[tuple[str, list[SubjectAccesses]]], list[str]]:
     """Return each provider's URL and responses, and a sentence per failure.
 
@@ -138,7 +186,7 @@ def _fetch_accesses(
     errors: dict[str, CommandError] = {}
 
     def fetch(client: Client, period: int | None) -> SubjectAccesses | None:
-        body = {"identifier": identifier, "reason": reason, "period": period}
+        body = {**search, "period": period}
         try:
             return msgspec.convert(client.post("/v1/subject-accesses", body), SubjectAccesses)
         except msgspec.ValidationError as error:
@@ -161,15 +209,17 @@ def _fetch_accesses(
     ]
 
 
-def _describe(coverage: Coverage) -> str:
+def _describe(coverage: Coverage, dataset: str | None, uncovered: Iterable[str]) -> str:
     if not coverage.answered:
         unused = "" if coverage.gaps else ", but the ledger shows no retained access to its data"
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."
     text = "; ".join(coverage.gaps)
     if coverage.proven_until_ms is not None:
-        extent = (
-            f"indexed, but not proven complete ({text})," if text else "lookups proven complete"
-        )
+        extent = "lookups proven complete"
+        if text:
+            extent = f"indexed, but not proven complete ({text}),"
+        elif dataset or any(name.startswith(f"{coverage.provider}/") for name in uncovered):
+            extent = "lookups under this number proven"
         until = format_time(coverage.proven_until_ms)
         text = f"{extent} up to {until}; anything later is only its word"
     if coverage.expired_until_ms:

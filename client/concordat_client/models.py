@@ -190,6 +190,7 @@ class Grant(TypedDict):
     disclosure: str
     deferred_until_ms: int
     disclosed_from_ms: int
+    coverage: str | None
     status: str
     reason: str
     allows_exchange: bool

@@ -1,11 +1,11 @@
 """The terms of a grant, and what an amendment or a partial approval changes."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from common.i18n import N_, Language
 from common.terms.rows import Row, Value, compare
-from contracts.grants import GrantRequest
+from contracts.grants import Coverage, GrantRequest, classify_coverage
 from contracts.row_filters import format_row_filter
 from contracts.vocabularies import DEFAULT_TERMS, Terms
 from ledger.timestamps import format_rfc3339
@@ -28,6 +28,7 @@ class GrantDescriber:
     Attributes:
         situation: That of an emergency, or "".
         in_my_data: Whether My data can show the exchanges, or None if they are not about people.
+        subject_field, local_fields: Those of the dataset, from which a version's coverage follows.
         is_external: Whether the provider's own gateway carries out the exchanges.
         hides_filter_values: Whether to name only the row filter's fields. Values can name people.
         margin_ms: How long disclosure waits after the end of a deferral.
@@ -37,6 +38,8 @@ class GrantDescriber:
     consumer: str
     situation: str = ""
     in_my_data: bool | None = None
+    subject_field: str | None = None
+    local_fields: Collection[str] = ()
     is_external: bool = False
     hides_filter_values: bool = False
     margin_ms: int = 0
@@ -63,6 +66,7 @@ class GrantDescriber:
         titles = {name: self._name_field(name) for name in terms.revealed_fields}
         fields = self._describe_list((titles[name] for name in terms.fields), terms.fields)
         onward = _("permitted for derived data") if terms.onward else _("not permitted")
+        coverage = classify_coverage(self.subject_field, self.local_fields, terms.fields)
         values = {
             _("Dataset"): Value(self.dataset_title or terms.dataset_name, terms.dataset_name),
             _("Provider"): Value(self.department_title(terms.provider), terms.provider),
@@ -80,7 +84,9 @@ class GrantDescriber:
             _("Limits"): self._describe_list(_.list_limits(terms.limits), terms.limits),
             _("Onward sharing"): Value(onward, terms.onward),
             _("May be used by"): Value(self._format_users(terms), terms.applications),
-            _("Data subjects see"): Value(self._format_disclosure(terms), terms.disclosure),
+            _("Data subjects see"): Value(
+                self._format_disclosure(terms, coverage), (terms.disclosure, coverage)
+            ),
         }
         if terms.deferred_until_ms:
             values[_("Deferred until")] = self._describe_time(terms.deferred_until_ms)
@@ -119,19 +125,38 @@ class GrantDescriber:
             len(terms.applications),
         ) % {"names": _.format_applications(self.consumer, terms.applications, self.vocabulary)}
 
-    def _format_disclosure(self, terms: GrantRequest) -> str:
+    def _format_visible_accesses(self, terms: GrantRequest, coverage: Coverage | None) -> str:
         _ = self.language
-        if self.in_my_data is None and terms.disclosure == "open":
-            return ""
+        if coverage == "none":
+            if "call" in terms.modes:
+                what = _("only the number of calls")
+            elif terms.modes != ("lookup",):
+                what = _("only the number of searches and downloads")
+            else:
+                what = _("no lookups")
+            return _("%(what)s (not covered: the data is kept under local numbers)", what=what)
         if "call" in terms.modes:
             what = _("the number of calls, and those in which the node finds them")
         elif self.is_external:
             what = _("the accesses that the provider reports")
         elif terms.modes != ("lookup",):
             what = _("each lookup of their data, and the number of searches and downloads")
+        elif self.in_my_data and coverage != "partial":
+            what = _("every access to their data")
         else:
-            what = _("every access to their data") if self.in_my_data else _("each access")
-        if terms.disclosure == "folded":
+            what = _("each access")
+        if coverage == "partial":
+            return _(
+                "%(what)s (partly covered: only data linked to their resident number)", what=what
+            )
+        return what
+
+    def _format_disclosure(self, terms: GrantRequest, coverage: Coverage | None) -> str:
+        _ = self.language
+        if self.in_my_data is None and terms.disclosure == "open":
+            return ""
+        what = self._format_visible_accesses(terms, coverage)
+        if terms.disclosure == "folded" and coverage != "none":
             what = _("%(what)s, in one summary entry per day", what=what)
         elif terms.disclosure == "deferred":
             time = _.format_boundary(terms.deferred_until_ms + self.margin_ms)

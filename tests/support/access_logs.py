@@ -1,6 +1,6 @@
 """Builds a data subject's access log from an in-memory ledger."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -12,8 +12,8 @@ from contracts.catalogue import (
     DatasetOffer,
     Description,
     Field,
-    FieldType,
     ReceiptMode,
+    SubjectKinds,
 )
 from contracts.exchanges import (
     Receipt,
@@ -51,7 +51,6 @@ from support.service_operations import PERSONS
 UNTIL_MS = START_MS - START_MS % DAY_MS + DAY_MS
 
 FIELDS = ("district", "id_number", "name")
-NORMALIZATION = ("trim", "uppercase")
 
 
 class PatientRegister:
@@ -62,7 +61,7 @@ class PatientRegister:
         index: The store of its usage index, once it is published.
     """
 
-    def __init__(self, id_type: FieldType = "text") -> None:
+    def __init__(self) -> None:
         self.branch = Branch(
             InMemoryConsortium(("civil-affairs", "health", "housing"), voter_count=3)
         )
@@ -71,9 +70,7 @@ class PatientRegister:
         self._time_ms: int | None = None
         self._keys: dict[bytes, VrfKey] = {}
         self._openings: dict[bytes, OpenedTags | None] = {}
-        fields = tuple(
-            Field(name, id_type if name == "id_number" else "text", name) for name in FIELDS
-        )
+        fields = tuple(Field(name, "text", name) for name in FIELDS)
         document = encode(Description("Patients", "", fields, "id_number", resident("id_number")))
         offer = DatasetOffer("patients", "personal", "conditional", True)
         self._write("health", "dataset.publish", offer, document=document)
@@ -130,6 +127,17 @@ class PatientRegister:
         self._write("health", "dataset.publish", offer, document=document)
         return self.add_grant(dataset="persons", fields=("get", "move"), modes=("call",))
 
+    def publish_pupils(self, name: str = "pupils") -> None:
+        """Publish a table with the local number `pupil`, and the resident number `parent`."""
+        fields = (
+            Field("pupil", "text", "pupil"),
+            Field("parent", "text", "parent", about="parent"),
+        )
+        kinds: SubjectKinds = (("parent", "resident"), ("pupil", "local"))
+        document = encode(Description(name, "", fields, "pupil", kinds))
+        offer = DatasetOffer(name, "personal", "conditional", True)
+        self._write("health", "dataset.publish", offer, document=document)
+
     def exchange(
         self,
         grant_id: bytes,
@@ -183,26 +191,22 @@ class PatientRegister:
             branch.block(record, time_ms=until_ms)
         branch.certify(branch.consortium.departments, clock_ms=branch.replay.tip.time_ms)
 
-    def build_log(self, *identifiers: str, until_ms: int = UNTIL_MS) -> VerifiableAccessLog:
-        """Return a person's log as the provider would."""
+    def build_log(
+        self, *identifiers: str, until_ms: int = UNTIL_MS, without: Container[bytes] = ()
+    ) -> VerifiableAccessLog:
+        """Return a person's log, with proofs for all grants except those in `without`."""
         get = self.index.get
         covered = prove_access_list(get, COVERED_GRANTS_KEY)
         accesses = tuple(
             tuple(
-                prove_subject_accesses(
-                    get, self._keys[grant_id], grant_id, epoch, self._normalize(each, grant_id)
-                )
+                prove_subject_accesses(get, self._keys[grant_id], grant_id, epoch, each)
                 for grant_id, epoch in parse_tag_keys(covered)
+                if grant_id not in without
             )
             for each in identifiers
         )
         terms = read_terms(get, (proof for proofs in accesses for proof in proofs))
         return VerifiableAccessLog(self.period, until_ms, covered, identifiers, accesses, terms)
-
-    def _normalize(self, identifier: str, grant_id: bytes) -> str:
-        grant = get_grant(self.branch.replay.view(), grant_id)
-        assert grant is not None
-        return identifier
 
     def prove(self, log: VerifiableAccessLog | None) -> bytes:
         """Return the file that a person downloads. `log` is None if the provider is silent."""

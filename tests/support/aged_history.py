@@ -59,7 +59,7 @@ from support.identifiers import resident
 from support.offline_ledger import SETTINGS, LedgerWriter, RecordSigner, open_ledger
 
 PROVIDER, CONSUMER, RECOUNTER = DEPARTMENTS = ("registry", id_tokens.PORTAL, "taxes")
-ADA, BEN = "SYN-ADA", "SYN-BEN"
+ADA, BEN = "SYN-9001", "SYN-9002"
 
 APPLICATION = "front-desk"
 FIELDS = ("id_number", "name")

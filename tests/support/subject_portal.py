@@ -71,7 +71,9 @@ class Browsers:
         )
 
     @asynccontextmanager
-    async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
+    async def sign_in(
+        self, number: str | list[str], **claims: Any
+    ) -> AsyncIterator[httpx2.AsyncClient]:
         """Provide a browser in which this person has just signed in."""
         self.token = id_tokens.token(number, **claims)
         transport = httpx2.ASGITransport(self.console)

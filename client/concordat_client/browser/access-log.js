@@ -127,7 +127,7 @@ async function verifyLists(root, provider, log, grants, advance) {
     require(grant.request.provider === provider, "unindexed-use");
     for (const [i, identifier] of epoch ? log.identifiers.entries() : []) {
       const entry = entries[i].get(`${hex(grantId)} ${epoch}`);
-      if (!entry && epoch <= (grant.expiry?.epoch ?? 0)) continue;
+      if (!entry && (grant.coverage === "none" || epoch <= (grant.expiry?.epoch ?? 0))) continue;
       require(entry || epoch < grant.subjects_epoch, "missing-use");
       isWhole &&= Boolean(entry);
       if (!entry) continue;
@@ -182,6 +182,16 @@ function describeNotice(grant) {
   const terms = { purpose: request.purpose, ...getLifetimeTerms(grant), amended: grant.version > 1 };
   const calls = request.modes.includes("call") ? grant.total.exchanges : 0;
   return { ...describeParties(grant), ...terms, searches, exports, exported_ms, calls };
+}
+
+/** Returns the datasets that are not fully covered, like `find_uncovered_by_grants` in `contracts/coverage.py`. */
+function findUncovered(grants) {
+  const combined = new Map();
+  for (const { coverage, request } of grants) {
+    const name = `${request.provider}/${request.dataset}`;
+    if (coverage) combined.set(name, (combined.get(name) ?? coverage) === coverage ? coverage : "partial");
+  }
+  return Object.fromEntries([...combined].filter(([, coverage]) => coverage !== "full").sort());
 }
 
 /** Verifies a usage index and the person's log in it. */
@@ -328,6 +338,7 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
   const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
   const hasAllLookups = providers.length > 0 && isWhole && isConfirmed;
   const notices = [...grants.values()].map(describeNotice).filter((each) => each.searches || each.exports || each.calls);
+  const uncovered = findUncovered(grants.values());
   return {
     identifiers,
     period: statement.period ?? (periods.length === 1 ? periods[0].number : null),
@@ -335,11 +346,12 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
     providers,
     accesses: [...verified.values()].flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
     notices,
+    uncovered,
     from_ms: expiredUntil,
     until_ms: findLogEnd(providers),
     is_whole: isWhole,
     has_all_lookups: hasAllLookups,
-    is_complete: hasAllLookups && !notices.some((each) => each.calls),
+    is_complete: hasAllLookups && !notices.some((each) => each.calls) && !Object.keys(uncovered).length,
   };
 };
 
@@ -355,11 +367,13 @@ CHECKS["access-log"] = async (_, { certificate, statement }, { state_root: root,
  *   `is_whole` is false if the log is absent or a tag key was lost.
  * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
  * - `notices`: the lifetime totals of searches, exports and service calls under each grant, for everybody.
+ * - `uncovered`: "partial" or "none" for each "publisher/name" that was used with local numbers. Always show it.
  * - `from_ms`: accesses before this time may have expired. It is 0 if none has.
  * - `is_whole`: whether the log contains everything in these indexes, and all are current.
  * - `has_all_lookups`: whether, in addition, every index is the newest and has been confirmed. If so, no
- *   lookup in a table in the covered periods from `from_ms` to `until_ms` can be missing.
- * - `is_complete`: whether, in addition, no service was called. A call can concern a person without an entry.
+ *   lookup in a table in the covered periods from `from_ms` to `until_ms` can be missing, except in `uncovered`.
+ * - `is_complete`: whether, in addition, `uncovered` is empty and no service was called.
+ *   A call can concern a person without an entry.
  */
 export async function verifyAccessLog(...files) {
   const result = await verify(...files);

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
+from contracts.coverage import is_searched
 from contracts.grants import Grant
 from contracts.periods import (
     GrantPeriod,
@@ -58,11 +59,13 @@ class FoundAccesses:
         unopened: The ids of the grants with receipts that cannot be attributed to anybody.
         unsearched: The ids of the grants that could not be searched completely at the moment,
             because an index is being rebuilt or another node is down.
+        dataset: For local numbers, the "publisher/name" of the only dataset that was searched.
     """
 
     accesses: list[FoundAccess] = field(default_factory=list)
     unopened: set[bytes] = field(default_factory=set)
     unsearched: set[bytes] = field(default_factory=set)
+    dataset: str | None = None
 
     @property
     def is_exhaustive(self) -> bool:
@@ -72,12 +75,16 @@ class FoundAccesses:
 
 class _Query(NamedTuple):
     identifiers: Sequence[str]
+    dataset: str | None
     loop: asyncio.AbstractEventLoop
     unindexed_only: bool = False
 
 
 class AccessHistory:
-    """Searches the accesses to one department's data."""
+    """Searches the accesses to one department's data.
+
+    A search for local numbers needs their `dataset`, as "publisher/name" (`contracts.coverage`).
+    """
 
     def __init__(
         self,
@@ -94,14 +101,18 @@ class AccessHistory:
         self._access_log = access_log
         self._thread_lock = asyncio.Lock()
 
-    async def find(self, identifiers: Sequence[str]) -> FoundAccesses:
+    async def find(
+        self, identifiers: Sequence[str], *, dataset: str | None = None
+    ) -> FoundAccesses:
         """Return a person's accesses in all retained periods, without proofs."""
         is_current = await self._unindexed.catch_up()
         periods = get_provider_periods(self._node.view(), self._department).retained
-        query = _Query(identifiers, asyncio.get_running_loop())
+        query = _Query(identifiers, dataset, asyncio.get_running_loop())
         return await self._search(list(periods.values()), query, is_current=is_current)
 
-    async def audit_subject(self, identifier: str, number: int | None = None) -> SubjectAccesses:
+    async def audit_subject(
+        self, identifier: str, number: int | None = None, *, dataset: str | None = None
+    ) -> SubjectAccesses:
         """Return a person's access log of one period, and her accesses that it does not cover.
 
         Args:
@@ -118,7 +129,7 @@ class AccessHistory:
         if number is None or number not in periods:
             return SubjectAccesses(provider, list(periods), number, None, [], is_current)
         # The log is built last, so that a new index causes an overlap and not a gap.
-        query = _Query([identifier], loop, unindexed_only=True)
+        query = _Query([identifier], dataset, loop, unindexed_only=True)
         found = await self._search([periods[number]], query, is_current=is_current)
         log = await self._run(self._encode_log, number, query)
         unindexed = [
@@ -131,7 +142,10 @@ class AccessHistory:
         period = get_period(self._node.view(), self._department, number)
         if period is None or not period.indexed_until_ms:
             return None
-        return encode(self._access_log.build_access_log(query.identifiers, number, query.loop))
+        log = self._access_log.build_access_log(
+            query.identifiers, number, query.loop, dataset=query.dataset
+        )
+        return encode(log)
 
     async def _run(self, function: Callable[..., Result], *arguments: Any) -> Result:
         async with self._thread_lock:
@@ -140,7 +154,7 @@ class AccessHistory:
     async def _search(
         self, periods: Sequence[Period], query: _Query, *, is_current: bool
     ) -> FoundAccesses:
-        found, updated = FoundAccesses(), set()
+        found, updated = FoundAccesses(dataset=query.dataset), set()
         with suppress(TimeoutError):
             async with asyncio.timeout(UPDATE_TIMEOUT_S):
                 for period in reversed(periods):
@@ -159,7 +173,8 @@ class AccessHistory:
         period = get_period(view, self._department, number)
         if period is None:
             return  # it has expired meanwhile
-        grants = list(iter_period_grants(self._node.store.get, view, self._department, number))
+        listed = iter_period_grants(self._node.store.get, view, self._department, number)
+        grants = [(grant, used) for grant, used in listed if is_searched(grant, query.dataset)]
         searched = set()
         with suppress(Unavailable), self._unindexed.open_index(period) as index:
             for grant, used in grants:

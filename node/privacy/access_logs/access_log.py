@@ -31,6 +31,7 @@ from contracts.catalogue import (
     Query,
     SourceField,
 )
+from contracts.coverage import is_searched
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
@@ -325,11 +326,14 @@ class AccessLogService:
         period: int,
         loop: asyncio.AbstractEventLoop,
         check_cancelled: Callable[[], None] = lambda: None,
+        *,
+        dataset: str | None = None,
     ) -> VerifiableAccessLog:
         """Prove all accesses to a person's data in a period's latest usage index. Blocking.
 
         Args:
             check_cancelled: Called before each grant. It stops the work by raising an exception.
+            dataset: For local numbers, the "publisher/name" of their dataset.
 
         Raises:
             SourceUnavailable: The index or a tag key is not available at the moment.
@@ -342,6 +346,8 @@ class AccessLogService:
                 for grant_id, epoch in parse_tag_keys(covered):
                     check_cancelled()
                     grant = self._get_grant(grant_id)
+                    if not is_searched(grant, dataset):
+                        continue
                     try:
                         key = self.load_tag_key(grant_id, epoch, loop)
                     except TagKeyUnavailable:

@@ -12,6 +12,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta
 
+from contracts.coverage import is_searched
 from contracts.grants import Grant, serves_my_data
 from contracts.periods import GrantPeriod, Period, get_period
 from contracts.subjects import subject_tag
@@ -117,6 +118,8 @@ class RecentAccessFinder:
             view = LedgerView(ledger)
             for grant, used in iter_period_grants(ledger.get, view, provider, number):
                 check_cancelled()
+                if not is_searched(grant):
+                    continue
                 if is_disclosed(grant, disclosed_ms) and not serves_my_data(view, grant):
                     self._search(grant, used, get_progress(index.get, grant.grant_id, used).line)
         accesses = []

@@ -4,10 +4,11 @@ It contains what Article 15(1) of the GDPR asks for, as far as the ledger knows 
 auditor's listing it is meant for the person, so it omits everything under a deferred grant.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from common.i18n import Language
 from common.workbook import Sheet
+from contracts.coverage import find_uncovered
 from contracts.grants import Grant
 from contracts.usage_index import AccessTerms, is_disclosed
 from ledger.timestamps import format_time
@@ -32,8 +33,8 @@ def build_access_report(
     """
     grants = {
         grant.grant_id: grant
-        for grant in iter_grants(view, provider)
-        if grant.request.provider == provider and is_disclosed(grant, now_ms)
+        for grant in list_reported_grants(view, provider, found)
+        if is_disclosed(grant, now_ms)
     }
     datasets = {grant.request.dataset_name for grant in grants.values()}
     titles = {name: load_field_titles(view, name, _) for name in datasets}
@@ -52,11 +53,46 @@ def build_access_report(
             gaps.append(_describe(view, grant, gap, None, titles, _))
     headings = (_("Accessed by"), _("Access"), _("Data"), _("Fields"), _("Purpose"))
     notes = _list_notes(view, provider, _, now_ms=now_ms)
+    notes[1:1] = describe_scope(view, provider, found, grants.values(), _)
     if gaps:
         notes.insert(0, _("This report is incomplete. Its first rows say what may be missing."))
     return Sheet(
         _("Access log"), notes, (*headings, _("Legal basis"), _("Entry retained for")), gaps + rows
     )
+
+
+def list_reported_grants(view: LedgerView, provider: str, found: FoundAccesses) -> list[Grant]:
+    """Return a provider's grants or, for a local number, only those of its dataset. Blocks."""
+    grants = (each for each in iter_grants(view, provider) if each.request.provider == provider)
+    return [each for each in grants if found.dataset in (None, each.request.dataset_name)]
+
+
+def describe_scope(
+    view: LedgerView, provider: str, found: FoundAccesses, grants: Iterable[Grant], _: Language
+) -> list[str]:
+    """Return notes on the datasets that a search did not fully cover. Blocks.
+
+    Args:
+        grants: Those of whose use the reader may know.
+    """
+    datasets = {f"{provider}/{each.offer.name}": each for each in view.datasets(provider)}
+    if found.dataset is not None:
+        title = _.localize(datasets[found.dataset])
+        return [_("Only %(register)s was searched, by its own number.", register=title)]
+    notes = {
+        "none": _(
+            "Not covered: %(register)s. It uses its own numbers, which need a separate report."
+        ),
+        "partial": _(
+            "Partly covered: %(register)s. Data that is kept only under another number needs a "
+            "separate report."
+        ),
+    }
+    uncovered = find_uncovered(datasets.values(), (each for each in grants if each.exchanges))
+    return [
+        notes[coverage] % {"register": _.localize(datasets[name])}
+        for name, coverage in uncovered.items()
+    ]
 
 
 def _describe_gap(found: FoundAccesses, grant: Grant, _: Language) -> str | None:

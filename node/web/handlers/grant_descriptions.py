@@ -16,6 +16,7 @@ from contracts.grants import (
     GrantRequest,
     find_grant_usability_refusal,
     get_grant,
+    list_local_fields,
 )
 from contracts.issuers import get_portal
 from contracts.retention import get_holds
@@ -133,6 +134,8 @@ def list_grant_terms(
         situation=grant.emergency.situation if grant.emergency and with_free_text else "",
         hides_filter_values=not with_free_text,
         in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
+        subject_field=dataset.subject_field,
+        local_fields=list_local_fields(dataset),
         is_external=dataset.offer.delivery == "external",
         margin_ms=grant.margin_ms,
         vocabulary=get_current_terms(view),

@@ -19,6 +19,7 @@ from common.error_codes import get_error_code, is_failure
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
+from contracts.coverage import is_searched
 from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
 from contracts.periods import Period, get_provider_periods, period_end_ms, period_of
@@ -62,6 +63,7 @@ from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.my_data_scope import describe_person, list_uncovered
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import wait_until_certified
 from node.web.handlers.schemas.my_data import (
@@ -78,6 +80,7 @@ from node.web.handlers.schemas.my_data import (
     ProviderView,
     ReceiptView,
     RecentView,
+    UncoveredDataset,
 )
 from node.web.handlers.schemas.sharing import RowFilterCondition
 from node.web.tokens import Token
@@ -115,6 +118,7 @@ class AccessList(NamedTuple):
     entries: list[AccessLogEntry]
     notices: list[GrantNotice]
     missing: list[str]
+    uncovered: list[UncoveredDataset]
 
 
 async def get_access_log(
@@ -148,9 +152,8 @@ async def get_access_log(
     return AccessLogView(
         is_incomplete=cutoff_ms is None or has_gaps,
         cutoff_ms=cutoff_ms,
-        person=PersonView(
-            identifiers=list(subject.identifiers), represented_until_ms=subject.represents_until_ms
-        ),
+        person=describe_person(department, subject),
+        uncovered=await list_uncovered(department, since_ms=period.start_ms),
         period=period,
         periods=[PeriodView(**each._asdict()) for each in proven.periods.summarize()],
         from_ms=proven.periods.from_ms,
@@ -191,7 +194,8 @@ async def list_accesses(
         missing.update(each.provider for each in results if each.missing is not None)
         if log.has_more or len(entries) >= ENTRIES_MAX:
             break
-    return AccessList(entries[:ENTRIES_MAX], list(notices.values()), sorted(missing))
+    uncovered = await list_uncovered(department, since_ms=since_ms)
+    return AccessList(entries[:ENTRIES_MAX], list(notices.values()), sorted(missing), uncovered)
 
 
 class History(NamedTuple):
@@ -199,6 +203,8 @@ class History(NamedTuple):
 
     file: bytes
     missing: list[str]
+    person: PersonView
+    uncovered: list[UncoveredDataset]
 
 
 async def prove_history(department: DepartmentContext, token: Token, id_token: str) -> History:
@@ -227,7 +233,12 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
     proven = await _prove_access_log(department, None, logs)
     if proven.file is None:
         raise Problem("not-found", remedy)
-    return History(proven.file, sorted(missing))
+    return History(
+        file=proven.file,
+        missing=sorted(missing),
+        person=describe_person(department, person.subject),
+        uncovered=await list_uncovered(department, since_ms=0),
+    )
 
 
 async def authenticate_person(department: DepartmentContext, id_token: str) -> VerifiedSubject:
@@ -488,6 +499,8 @@ def _select_recent(
     for each in dict.fromkeys(response.recent.accesses):
         grant = get_grant(view, each.grant_id)
         if grant is None or grant.request.provider != provider or not is_disclosed(grant, now_ms):
+            continue
+        if not is_searched(grant):
             continue
         is_covered = each.time_ms < cutoff_ms and is_disclosed(grant, cutoff_ms)
         if period.start_ms <= each.time_ms < period.end_ms and not is_covered:

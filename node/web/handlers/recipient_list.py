@@ -15,11 +15,11 @@ from contracts.usage_index import is_disclosed
 from ledger.timestamps import format_time
 from node.privacy.access_logs.access_history import FoundAccess, FoundAccesses
 from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.access_report import describe_scope, list_reported_grants
 from node.web.handlers.grant_descriptions import (
     describe_term,
     get_department_title,
     get_grant_dataset,
-    iter_grants,
     load_field_titles,
 )
 
@@ -33,9 +33,10 @@ def build_recipient_list(
         if access.terms.fields:  # a lookup without consent released nothing
             releases[access.grant_id].append(access)
     rows = []
-    for grant in iter_grants(view, provider):
+    grants = list_reported_grants(view, provider, found)
+    for grant in grants:
         request = grant.request
-        if request.provider != provider or request.dataset == ACCESS_LOG_DATASET:
+        if request.dataset == ACCESS_LOG_DATASET:
             continue
         dataset = get_grant_dataset(view, grant)
         reasons = list(_iter_possible_releases(grant, dataset, found, _))
@@ -53,7 +54,8 @@ def build_recipient_list(
         )
         rows.append(row)
     headings = (_("Recipient"), _("Data"), _("Purpose"), _("Reason"), _("Disclosure"), _("Grant"))
-    return Sheet(_("Recipients to notify"), _list_notes(found, _), headings, sorted(rows))
+    notes = _list_notes(found, _) + describe_scope(view, provider, found, grants, _)
+    return Sheet(_("Recipients to notify"), notes, headings, sorted(rows))
 
 
 def _describe_releases(

@@ -11,16 +11,18 @@ from contracts.grants import (
     GrantEvent,
     PendingVersion,
     decision_deadline_ms,
+    derive_coverage,
     find_grant_refusal,
     find_limit_refusal,
     get_approvers,
     get_next_action,
+    list_local_fields,
 )
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
 from node.replication.storage.ledger_view import LedgerView
-from node.web.handlers.grant_descriptions import is_in_my_data
+from node.web.handlers.grant_descriptions import get_grant_dataset, is_in_my_data
 from node.web.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
@@ -76,7 +78,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
     pending = None
     if grant.pending is not None:
         pending = _pending_view(view, grant, grant.pending, time_ms=time_ms)
-    dataset = get_dataset(view, request.provider, request.dataset)
+    dataset = get_grant_dataset(view, grant)
     return GrantView(
         grant_id=grant.grant_id.hex(),
         consumer=grant.consumer,
@@ -95,11 +97,14 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         modes=list(request.modes),
         row_filter=to_jsonable(request.row_filter),
         applications=list(request.applications),
-        reported=dataset is not None and dataset.offer.delivery == "external",
+        reported=dataset.offer.delivery == "external",
         disclosure=request.disclosure,
         deferred_until_ms=grant.deferred_until_ms,
         disclosed_from_ms=grant.disclosed_from_ms,
         in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
+        coverage=grant.coverage,
+        subject_field=dataset.subject_field,
+        local_fields=list_local_fields(dataset),
         original_request=to_jsonable(grant.original_request),
         co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,
@@ -151,10 +156,12 @@ def _pending_view(
     view: LedgerView, grant: Grant, pending: PendingVersion, *, time_ms: int
 ) -> PendingView:
     due = decision_deadline_ms(view, pending)
+    terms = pending.allowed or grant.latest_request
     return PendingView(
         version=pending.version,
         request=to_jsonable(grant.latest_request),
         allowed=to_jsonable(pending.allowed),
+        coverage=derive_coverage(get_grant_dataset(view, grant), terms.fields),
         stage=pending.stage,
         sharing=pending.sharing,
         deciders=list(get_approvers(view, grant)),

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from common.subject_search import InvalidSearch, parse_searched_number
 from contracts.usage_index_proofs import SubjectAccesses
 from node.gateway.sources.base import SourceUnavailable
 from node.privacy.access_logs.access_history import FoundAccesses
@@ -14,24 +15,49 @@ from node.web.tokens import Token
 RETRY_AFTER_MS = 10_000
 
 
+def parse_number(
+    department: DepartmentContext, number: str, dataset: str | None, field: str | None
+) -> str:
+    """Like `parse_searched_number`, but only for the department's own datasets."""
+    if dataset is not None and not dataset.startswith(f"{department.name}/"):
+        raise InvalidSearch(
+            f"this node can search only datasets named {department.name}/NAME; for any other, ask "
+            "its publisher"
+        )
+    return parse_searched_number(department.node.view(), number, dataset=dataset, field=field)
+
+
 async def find_subject_accesses(
-    department: DepartmentContext, token: Token, identifiers: Sequence[str], reason: str
+    department: DepartmentContext,
+    token: Token,
+    identifiers: Sequence[str],
+    reason: str,
+    *,
+    dataset: str | None,
 ) -> FoundAccesses:
     """Log the access, and return all retained accesses to a person's data. Raises Problem."""
     check_unscoped(token)
     await log_data_access(department, token, reason, act="subject-shown")
     try:
-        return await department.access_logs.history.find(identifiers)
+        return await department.access_logs.history.find(identifiers, dataset=dataset)
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None
 
 
 async def audit_subject_accesses(
-    department: DepartmentContext, token: Token, identifier: str, period: int | None, reason: str
+    department: DepartmentContext,
+    token: Token,
+    identifier: str,
+    period: int | None,
+    reason: str,
+    *,
+    dataset: str | None,
 ) -> SubjectAccesses:
     """Log the access, and return one period's accesses with their proofs. Raises Problem."""
     await log_data_access(department, token, reason, act="subject-shown")
     try:
-        return await department.access_logs.history.audit_subject(identifier, period)
+        return await department.access_logs.history.audit_subject(
+            identifier, period, dataset=dataset
+        )
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None

@@ -288,22 +288,39 @@ def test_counts_cover_all_versions_of_a_grant(
     assert access["description"] == "benefit fraud"
 
 
-def test_identifiers_are_normalized_and_counted_once(
-    project: Path, register: PatientRegister
+@pytest.mark.parametrize(("identifiers", "count"), [(("ADA", "ADA"), 2), ((" ADA", "ada"), 0)])
+def test_identifiers_are_taken_as_written_and_counted_once(
+    project: Path, register: PatientRegister, identifiers: tuple[str, ...], count: int
 ) -> None:
-    facts = show_in_both(project, register, register.prove(register.build_log(" ada", "Ada")))
-    assert len(facts["accesses"]) == 2
-
-
-@pytest.mark.parametrize(("id_type", "count"), [("integer", 1), ("text", 0)])
-def test_leading_zeros_are_ignored_for_integer_identifiers(
-    project: Path, id_type: Any, count: int
-) -> None:
-    register = PatientRegister(id_type)
-    register.exchange(register.add_grant(), {"123": ("name",)})
-    register.publish_index()
-    facts = show_in_both(project, register, register.prove(register.build_log(" 0123")))
+    facts = show_in_both(project, register, register.prove(register.build_log(*identifiers)))
     assert len(facts["accesses"]) == count
+
+
+def test_grant_without_coverage_needs_no_entry_but_is_named_and_counted(project: Path) -> None:
+    register = PatientRegister()
+    register.publish_pupils()
+    grant_id = register.add_grant(dataset="pupils", fields=("pupil",), modes=("export", "search"))
+    register.exchange(grant_id, {"pupil:ADA": ("pupil",)}, "search")
+    register.exchange(grant_id, {}, "export")
+    register.publish_index()
+    log = register.build_log("ADA", without={grant_id})
+    facts = show_in_both(project, register, register.prove(log))
+    assert (facts["accesses"], facts["uncovered"]) == ([], {"health/pupils": "none"})
+    assert (facts["has_all_lookups"], facts["is_complete"]) == (True, False)
+    assert [(each["searches"], each["exports"]) for each in facts["notices"]] == [(1, 1)]
+
+
+def test_amendment_does_not_excuse_the_entries_of_a_partly_covered_grant(project: Path) -> None:
+    register = PatientRegister()
+    register.publish_pupils()
+    grant_id = register.add_grant(dataset="pupils", fields=("parent", "pupil"))
+    register.exchange(grant_id, {"pupil:7": ("pupil",), "ADA": ("parent",)})
+    register.amend(grant_id, fields=("pupil",))
+    register.publish_index()
+    facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+    assert (len(facts["accesses"]), facts["uncovered"]) == (1, {"health/pupils": "partial"})
+    without = register.build_log("ADA", without={grant_id})
+    assert_refused(project, register, register.prove(without), "is omitted")
 
 
 def test_folded_accesses_keep_all_fields_and_deferred_grants_appear_later(project: Path) -> None:

@@ -479,7 +479,14 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
                 broken.setattr(my_data, "PROVIDER_TIMEOUT_S", 0.5)
                 broken.setitem(network._handlers, "exchange", _never_respond)  # type: ignore[index]
                 answer = await client.get("/v2/findUsage", params=asked_for, headers=signed)
-            assert answer.json() == {"totalUsages": 0, "usages": [], "missing": ["registry"]}
+            content = answer.json()
+            assert content.pop("person")["identifiers"] == [ADA]
+            assert content == {
+                "totalUsages": 0,
+                "usages": [],
+                "missing": ["registry"],
+                "uncovered": [],
+            }
             period = (await client.get("/v2/usagePeriod")).json()
             assert period["periodStart"] < usage["logtime"]
             assert (await client.get("/v2/heartbeat")).json()["status"] == "OK"

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 HOME = "/console/data-protection"
 ADA, BEN = "SYN-0001", "SYN-0104"
-FORM = {"identifiers": f"SYN-FORMER\r\n{ADA}", "reason": "Letter 17"}
+FORM = {"identifiers": f"SYN-9999\r\n{ADA}", "reason": "Letter 17"}
 
 
 @pytest.fixture(autouse=True)
@@ -145,7 +145,8 @@ def test_officer_is_warned_of_mistyped_identifiers(tmp_path: Path) -> None:
                 return page.text
 
             assert "No access matches" not in await submit(ADA)
-            assert "No access matches" in await submit(f"{ADA}, {BEN}")
+            assert "No access matches" in await submit(BEN)
+            assert "is not a valid ID number" in await submit(f"{ADA}, {BEN}")
             assert "invisible character" in await submit(f"{ADA}\u200b")
             assert 'id="reason-error"' in await submit(f"{ADA}, {BEN}", f"Letter of {BEN}")
 

@@ -48,6 +48,24 @@ def test_texts_that_look_alike_are_spelled_out(text: str) -> None:
     assert_visible_change(rows)
 
 
+@pytest.mark.parametrize(
+    ("local_fields", "before"),
+    [(("children",), "every access to their data"), (("age", "id_number"), "not covered")],
+)
+def test_change_of_coverage_is_visible(local_fields: tuple[str, ...], before: str) -> None:
+    describer = GrantDescriber(
+        language=ENGLISH,
+        consumer="housing",
+        in_my_data=True,
+        subject_field="id_number",
+        local_fields=local_fields,
+    )
+    old = replace(REQUEST, fields=("age",), modes=("lookup",))
+    rows = describer.list_rows(replace(old, fields=("age", "children")), current=old)
+    [row] = [row for row in rows if row.label == "Data subjects see"]
+    assert "partly covered" in row.text and before in row.changes[0]
+
+
 def test_fields_with_equal_titles_have_their_names() -> None:
     titles = {"age": "Number", "children": "Number", "id_number": "ID"}
     describer = GrantDescriber(language=ENGLISH, consumer="housing", field_titles=titles)

@@ -43,6 +43,14 @@ function matchesPage({ period, periods, accesses, notices }) {
   return hasPeriods && hasReceipts && marked("notice").join() === counts.join();
 }
 
+/** Returns whether the page names the proven numbers, and every register that the proof does not fully cover. */
+function matchesScope({ identifiers, uncovered }) {
+  const numbers = Array.from(document.querySelectorAll("#searched b"), (item) => item.textContent);
+  const named = Array.from(document.querySelectorAll("[data-uncovered]"), (item) => item.dataset.uncovered);
+  const isSamePerson = !identifiers.length || JSON.stringify(numbers) === JSON.stringify(identifiers);
+  return isSamePerson && Object.keys(uncovered).every((name) => named.includes(name));
+}
+
 async function check() {
   showState("checking");
   const { InvalidProof, Unconfirmed } = await import("./verify.js");
@@ -52,7 +60,7 @@ async function check() {
     const accessLog = await fetchText(status.dataset.list);
     const result = await verifyAnchored((...files) => verifyAccessLog(...files, showProgress), accessLog);
     const { facts } = result;
-    if (!matchesPage(facts)) return showState("invalid");
+    if (!matchesPage(facts) || !matchesScope(facts)) return showState("invalid");
     // The portal also knows of departments that are late with their index, which no proof shows.
     const isPartial = "partial" in status.dataset;
     const complete = document.getElementById("complete");

@@ -98,7 +98,7 @@ function listBundleDetails(facts) {
 }
 
 /** Like `summarize`, for an access log. `verifyAccessLog` documents its facts. */
-function summarizeAccessLog({ identifiers, period, periods, providers, accesses, from_ms: fromMs, until_ms: untilMs, is_whole: isWhole, has_all_lookups: hasAllLookups, is_complete: isComplete }) {
+function summarizeAccessLog({ identifiers, period, periods, providers, accesses, notices, uncovered, from_ms: fromMs, until_ms: untilMs, is_whole: isWhole, has_all_lookups: hasAllLookups, is_complete: isComplete }) {
   const titles = (entries) => list(new Set(entries.map(({ provider }) => title(provider))));
   const covered = periods.filter((each) => [null, each.number].includes(period));
   const whole = providers.filter((provider) => provider.is_whole);
@@ -110,12 +110,21 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   const consumers = list(new Set(providers.flatMap((each) => each.unopened_grants).map(({ consumer }) => title(consumer))));
   const until = whole.length && formatDateTime(untilMs);
   const pending = titles(whole.filter((provider) => !provider.is_current || !provider.is_newest));
+  const listUncovered = (coverage) => list(Object.keys(uncovered).filter((name) => uncovered[name] === coverage));
+  const [partial, none, former] = [listUncovered("partial"), listUncovered("none"), list(identifiers.slice(1))];
+  const isCovered = !partial && !none;
   const applies = {
     [period === null ? "history" : "period"]: covered.length,
     "no-period": !covered.length,
-    [isWhole ? "count" : "listed"]: identifiers.length,
+    count: identifiers.length && isWhole && isCovered,
+    found: identifiers.length && isWhole && !isCovered,
+    listed: identifiers.length && !isWhole,
+    former,
     complete: isComplete,
-    lookups: hasAllLookups && !isComplete,
+    [isCovered ? "lookups" : "covered-lookups"]: hasAllLookups && !isComplete,
+    partial,
+    none,
+    calls: notices.some((each) => each.calls),
     ends: until && !hasAllLookups,
     expired: fromMs,
     silent,
@@ -130,7 +139,7 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   const names = Object.keys(applies).filter((name) => applies[name]);
   const values = { person: identifiers[0], sources: titles(whole), count, unopened, silent, disputed, until };
   const [from, start, end] = [fromMs, covered.at(-1)?.start_ms, covered[0]?.end_ms].map(formatDateTime);
-  Object.assign(values, { from, start, end, pending, consumers, periods: periods.length });
+  Object.assign(values, { from, start, end, pending, consumers, partial, none, former, periods: periods.length });
   return [names.map((name) => `uses-${name}`), values];
 }
 
@@ -222,6 +231,7 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
       ["conditions", [list(conditions.map(formatCondition)) || message("all-rows")]],
       ["users", interpolate(message(applications.length ? "applications" : "stewards"), { names: list(applications) })],
     );
+    if (facts.coverage) rows.push(["coverage", [message(`coverage-${facts.coverage}`)]]);
   }
   if (["access-log", "bundle"].includes(kind)) return [...rows, ["ledger", [element("code", fingerprint)]]];
   const id = facts.exchange_id ?? facts.consent_id ?? facts.grant_id ?? facts.record_id;

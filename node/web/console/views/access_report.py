@@ -10,7 +10,9 @@ from typing import NamedTuple
 from anyio.to_thread import run_sync
 
 from common.i18n import N_
+from common.subject_search import InvalidSearch
 from common.workbook import XLSX, render_workbook
+from contracts.resident_number import get_resident_number
 from ledger.timestamps import to_datetime
 from node.privacy.access_logs.access_history import FoundAccesses
 from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX, IDENTIFIERS_MAX
@@ -19,36 +21,81 @@ from node.web.handlers.access_logging import contains_identifier
 from node.web.handlers.access_report import build_access_report
 from node.web.handlers.disconnects import cancel_on_disconnect
 from node.web.handlers.downloads import Download, render_sheet
+from node.web.handlers.grant_descriptions import load_field_titles
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.recipient_list import build_recipient_list
-from node.web.handlers.subject_accesses import find_subject_accesses
+from node.web.handlers.subject_accesses import find_subject_accesses, parse_number
 
 REASON_LENGTH_MAX = 500
 
 
+class _NumberKind(NamedTuple):
+    """The resident number with its patterns, or else a dataset's local subject field."""
+
+    title: str
+    patterns: tuple[str, ...] = ()
+    dataset: str | None = None
+    field: str | None = None
+
+
 class _ReportRequest(NamedTuple):
     identifiers: tuple[str, ...]
+    kind: _NumberKind
     reason: str
     is_for_officer: bool
 
 
 async def _handle_report(ctx: PageContext) -> PageResponse:
     """Show the form, or the report that it requests."""
+    kinds = await run_sync(_list_number_kinds, ctx)
     if not ctx.submitted:
-        return ctx.render("access_report_form.html", problem=None)
+        return ctx.render("access_report_form.html", problem=None, kinds=kinds)
     try:
-        request = _parse_form(ctx)
+        request = _parse_form(ctx, kinds)
+        tagged = _parse_numbers(ctx, request)
         search = find_subject_accesses(
-            ctx.department, ctx.token, request.identifiers, request.reason
+            ctx.department, ctx.token, tagged, request.reason, dataset=request.kind.dataset
         )
         found = await cancel_on_disconnect(ctx.request, search)
     except Problem as problem:
-        return ctx.render("access_report_form.html", status=409, problem=problem)
+        return ctx.render("access_report_form.html", status=409, problem=problem, kinds=kinds)
     return await run_sync(_render_report, ctx, request, found)
 
 
-def _parse_form(ctx: PageContext) -> _ReportRequest:
+def _list_number_kinds(ctx: PageContext) -> dict[str, _NumberKind]:
+    """Return the numbers by which the department can search, by their value in the form. Blocks."""
+    kinds, language = {}, ctx.translator
+    with open_snapshot(ctx.department) as view:
+        if number := get_resident_number(view):
+            kinds[""] = _NumberKind(language.localize(number), patterns=number.patterns)
+        for dataset in view.datasets(ctx.department.name):
+            name = f"{dataset.publisher}/{dataset.offer.name}"
+            for field in (field for field, kind in dataset.subject_kinds if kind == "local"):
+                field_title = load_field_titles(view, name, language).get(field, field)
+                title = f"{language.localize(dataset)} ({dataset.offer.name}) · {field_title}"
+                kinds[f"{name}/{field}"] = _NumberKind(title, dataset=name, field=field)
+    return kinds
+
+
+def _parse_numbers(ctx: PageContext, request: _ReportRequest) -> list[str]:
+    """Return the numbers as they are tagged. Raises Problem if a resident number is malformed."""
+    kind, tagged = request.kind, []
+    for number in request.identifiers:
+        try:
+            tagged.append(parse_number(ctx.department, number, kind.dataset, kind.field))
+        except InvalidSearch:
+            error = ctx._(
+                N_("Number %(position)s is not a valid %(title)s. Expected format: %(patterns)s."),
+                position=len(tagged) + 1,
+                title=kind.title,
+                patterns=" | ".join(kind.patterns),
+            )
+            raise invalid_form({"identifiers": error}) from None
+    return tagged
+
+
+def _parse_form(ctx: PageContext, kinds: dict[str, _NumberKind]) -> _ReportRequest:
     """Return what the form requests. Raises Problem."""
     lines = str(ctx.form.get("identifiers", "")).splitlines()
     identifiers = tuple(dict.fromkeys(line.strip() for line in lines if line.strip()))
@@ -66,9 +113,14 @@ def _parse_form(ctx: PageContext) -> _ReportRequest:
         )
     elif any(contains_identifier(reason, each) for each in parts):
         errors["reason"] = ctx._(N_("Remove the identifier. All departments can read the reason."))
+    kind = str(ctx.form.get("kind", ""))
+    if kind not in kinds:
+        errors["kind"] = ctx._(N_("Select the kind of number."))
     if errors:
         raise invalid_form(errors)
-    return _ReportRequest(identifiers, reason, is_for_officer=ctx.form.get("copy") == "officer")
+    return _ReportRequest(
+        identifiers, kinds[kind], reason, is_for_officer=ctx.form.get("copy") == "officer"
+    )
 
 
 def _render_report(ctx: PageContext, request: _ReportRequest, found: FoundAccesses) -> PageResponse:
@@ -83,7 +135,7 @@ def _render_report(ctx: PageContext, request: _ReportRequest, found: FoundAccess
         return ctx.render(
             "access_report.html", request=request, sheets=sheets, has_matches=bool(found.accesses)
         )
-    subject = ctx._(N_("Identifiers: %(names)s"), names=", ".join(request.identifiers))
+    subject = request.kind.title + language(": ") + ", ".join(request.identifiers)
     sheets = [replace(sheet, notes=[subject, *sheet.notes]) for sheet in sheets]
     if request.is_for_officer:
         content = render_workbook(sheets, created=to_datetime(now_ms))

@@ -86,6 +86,7 @@ def _render_access_log(
         "my_data.html",
         subject_session=session,
         person=access_log.person,
+        uncovered=access_log.uncovered,
         period=access_log.period,
         periods=access_log.periods,
         consents=consents.entries,

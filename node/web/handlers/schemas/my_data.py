@@ -6,6 +6,7 @@ from pydantic import BaseModel, Field
 
 from contracts.catalogue import ReceiptMode
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.grants import Coverage
 from contracts.row_filters import RowCondition, RowFilter
 from node.web.handlers.schemas.sharing import RequestModel, RowFilterCondition
 
@@ -33,13 +34,32 @@ class PersonView(BaseModel):
     """The data subject.
 
     Attributes:
-        identifiers: The current identifier first, then former ones.
+        identifiers: The resident numbers that were searched: the current one, then former ones.
+        number_title: What the consortium calls its resident number.
+        number_translations: Of that title, by language tag.
         represented_until_ms: Until when the signed-in user represents this person. Null if they are
             the same person.
     """
 
     identifiers: list[str]
+    number_title: str
+    number_translations: dict[str, str]
     represented_until_ms: int | None
+
+
+class UncoveredDataset(BaseModel):
+    """A dataset with local numbers, such as patient numbers. It may not have been used at all.
+
+    Attributes:
+        coverage: `none` if the log lists none of its lookups, or `partial` if it lists only those
+            of data that is linked to a resident number. Searches and exports are still counted.
+    """
+
+    provider: str
+    provider_title: str
+    dataset: str
+    dataset_title: str
+    coverage: Coverage
 
 
 class PeriodView(BaseModel):
@@ -251,6 +271,8 @@ class AccessLogView(BaseModel):
             "no accesses". Entries for services are never complete: see `calls` in `notices`.
         cutoff_ms: The earliest cutoff of the providers' usage indexes, or null if there is none.
             Later accesses may be missing from any log, so always show this time.
+        uncovered: The datasets that the log covers partly or not at all. Name them, and do not
+            say "complete" or "no accesses" without that restriction.
         periods: All periods with unexpired accesses to anybody's data, newest first.
         from_ms: Accesses before this time may have expired. 0 if none has.
         entries: The proven accesses.
@@ -263,6 +285,7 @@ class AccessLogView(BaseModel):
     is_incomplete: bool
     cutoff_ms: int | None
     person: PersonView
+    uncovered: list[UncoveredDataset]
     period: PeriodView
     periods: list[PeriodView]
     from_ms: int

@@ -16,7 +16,7 @@ from contracts.catalogue import (
     ServiceFieldType,
     SubjectKind,
 )
-from contracts.grants import APPLICATIONS_MAX, Disclosure
+from contracts.grants import APPLICATIONS_MAX, Coverage, Disclosure
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
@@ -549,12 +549,14 @@ class PendingView(BaseModel):
 
     Attributes:
         allowed: The part of the request that all approvals so far allow. Null means all of it.
+        coverage: How far residents' access logs would cover the exchanges under that part.
         due_ms: The approvers' deadline. Null while they are waiting for the consumer.
     """
 
     version: int
     request: dict[str, Any]
     allowed: dict[str, Any] | None
+    coverage: Coverage | None
     stage: str
     sharing: str
     deciders: list[str]
@@ -632,6 +634,11 @@ class GrantView(BaseModel):
             normally 36 hours after `deferred_until_ms`, as a margin for wrong clocks.
         in_my_data: Whether a portal may read the provider's access log, so that data subjects can
             see the exchanges. Null if the dataset is not about people.
+        coverage: How far residents' access logs cover the grant, over all approved versions:
+            `full`, `partial` or `none`. Null if the dataset is not about people.
+        subject_field: The dataset's primary subject field.
+        local_fields: The dataset's fields that are kept under local numbers. The coverage is full
+            if neither `subject_field` nor a granted field is among them, and none if all are.
         original_request: The consumer's request if only part of it was approved, otherwise null.
         allows_exchange: Whether the ledger allows an exchange now. Only the provider's node knows
             whether a limit on rows, bytes or data subjects has been reached.
@@ -666,6 +673,9 @@ class GrantView(BaseModel):
     deferred_until_ms: int
     disclosed_from_ms: int
     in_my_data: bool | None
+    coverage: Coverage | None
+    subject_field: str | None
+    local_fields: list[str]
     original_request: dict[str, Any] | None
     co_approvers: list[str]
     status: str

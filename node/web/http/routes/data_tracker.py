@@ -16,8 +16,15 @@ from contracts.vocabularies import explain_term
 from ledger.timestamps import to_datetime
 from node.web.handlers import my_data
 from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.my_data_scope import describe_person
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, GrantNotice
+from node.web.handlers.schemas.my_data import (
+    ENTRIES_MAX,
+    AccessLogEntry,
+    GrantNotice,
+    PersonView,
+    UncoveredDataset,
+)
 from node.web.http.authorization import DepartmentDep, Portal
 from node.web.http.routing import StrictRoute
 
@@ -59,12 +66,16 @@ class DataTrackerUsages(BaseModel):
     Attributes:
         totalUsages: Number of accesses in the period, up to 1,000 besides exports.
         missing: Departments whose part of the range is missing or incomplete.
-            This is an extension to Data Tracker.
+            This and the following fields are extensions to Data Tracker.
+        person: The numbers that were searched.
+        uncovered: The datasets that the list covers partly or not at all.
     """
 
     totalUsages: int  # noqa: N815
     usages: list[DataTrackerUsage]
     missing: list[str]
+    person: PersonView
+    uncovered: list[UncoveredDataset]
 
 
 @router.get("/findUsage")
@@ -112,6 +123,8 @@ async def find_usage(
         totalUsages=len(usages),
         usages=usages[offset : offset + limit],
         missing=access_log.missing,
+        person=describe_person(department, person),
+        uncovered=access_log.uncovered,
     )
 
 

@@ -21,7 +21,8 @@ async def get_access_log(
     extends to each department's newest usage index, which is built nightly. Later accesses are in
     `recent`, without proof. Accesses under a deferred grant are not included. Searches and exports
     are reported to everybody, in `notices`. Exchanges through other systems are listed only if they
-    were reported. Datasets without a subject field are not covered.
+    were reported. Datasets without a subject field are not covered, and `uncovered` names those
+    with local numbers.
 
     A response never spans periods: `since_ms`, `until_ms` and `has_more` apply within one. To read
     the whole log, repeat the request with `period` set to the `number` of each of its `periods`.

@@ -5,6 +5,7 @@ import base64
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 
+from common.subject_search import InvalidSearch
 from contracts.usage_index_proofs import UnindexedAccess
 from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX
 from node.web.handlers.access_logging import contains_identifier
@@ -12,7 +13,7 @@ from node.web.handlers.disconnects import cancel_on_disconnect
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import RequestModel
 from node.web.handlers.scope import check_unscoped
-from node.web.handlers.subject_accesses import audit_subject_accesses
+from node.web.handlers.subject_accesses import audit_subject_accesses, parse_number
 from node.web.http.authorization import AuditorOrDpo, DepartmentDep
 from node.web.http.routing import StrictRoute
 
@@ -23,11 +24,16 @@ class SubjectAccessesRequest(RequestModel):
     """A request for one period's accesses to one person's data.
 
     Attributes:
+        identifier: A resident number in its official spelling, or a local number of `dataset`.
+        dataset: For a local number, its dataset as "publisher/name". No other is searched.
+        field: The local number's field. Required only if the dataset has several.
         reason: Every member can read it on the ledger, so it must not identify anyone.
         period: The number of a retention period, by default the latest one with accesses.
     """
 
     identifier: str = Field(pattern=r"\S", max_length=IDENTIFIER_LENGTH_MAX)
+    dataset: str | None = Field(None, max_length=200)
+    field: str | None = Field(None, max_length=200)
     reason: str = Field(pattern=r"\S", max_length=500)
     period: int | None = Field(None, ge=0, lt=2**53)
 
@@ -67,8 +73,12 @@ async def list_subject_accesses(
     if contains_identifier(payload.reason, payload.identifier):
         detail = "reason: it contains the identifier, but every member can read it on the ledger"
         raise Problem("invalid-request", detail)
+    try:
+        identifier = parse_number(department, payload.identifier, payload.dataset, payload.field)
+    except InvalidSearch as error:
+        raise Problem("invalid-request", str(error)) from None
     search = audit_subject_accesses(
-        department, token, payload.identifier, payload.period, payload.reason
+        department, token, identifier, payload.period, payload.reason, dataset=payload.dataset
     )
     found = await cancel_on_disconnect(request, search)
     return SubjectAccessesView(

@@ -47,7 +47,7 @@ def respond(log: VerifiableAccessLog | None, *unindexed: UnindexedAccess) -> Sub
 
 
 def audit_ada(mirror: Mirror, *responses: SubjectAccesses, now_ms: int = UNTIL_MS) -> SubjectAudit:
-    audit = SubjectAudit(mirror, "ada", now_ms=now_ms)
+    audit = SubjectAudit(mirror, "ADA", now_ms=now_ms)
     if responses:
         audit.add(responses, "https://health.example")
     return audit
@@ -55,7 +55,7 @@ def audit_ada(mirror: Mirror, *responses: SubjectAccesses, now_ms: int = UNTIL_M
 
 def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample) -> None:
     register, mirror = sample
-    audit = audit_ada(mirror, respond(register.build_log("ada")))
+    audit = audit_ada(mirror, respond(register.build_log("ADA")))
     assert audit.list_coverage() == [Coverage("health", True, UNTIL_MS)]
     rows = audit.list_accesses()
     assert [(row.evidence, row.mode, row.fields) for row in rows[:2]] == [
@@ -77,7 +77,7 @@ def test_service_calls_are_listed_where_found_and_counted_for_everybody(tmp_path
     register.exchange(grant_id, {}, "read")
     register.publish_index()
     with open_branch_mirror(register.branch, tmp_path) as mirror:
-        rows = audit_ada(mirror, respond(register.build_log("ada"))).list_accesses()
+        rows = audit_ada(mirror, respond(register.build_log("ADA"))).list_accesses()
     assert [(row.evidence, row.mode) for row in rows] == [
         ("proven", "write"),
         ("everybody", "call"),
@@ -87,7 +87,7 @@ def test_service_calls_are_listed_where_found_and_counted_for_everybody(tmp_path
 
 def test_forged_log_is_a_finding(sample: Sample) -> None:
     register, mirror = sample
-    log, other = register.build_log("ada"), register.build_log("ben")
+    log, other = register.build_log("ADA"), register.build_log("BEN")
     [[proof]] = log.accesses
     shortened = replace(proof.access_list, accesses=proof.access_list.accesses[:1])
     empty = PatientRegister()
@@ -95,10 +95,10 @@ def test_forged_log_is_a_finding(sample: Sample) -> None:
     empty.publish_index()
     for forged in (
         other,
-        replace(other, identifiers=("ada",)),
+        replace(other, identifiers=("ADA",)),
         replace(log, accesses=((),), terms=()),
         replace(log, accesses=((replace(proof, access_list=shortened),),)),
-        empty.build_log("ada"),
+        empty.build_log("ADA"),
     ):
         audit = audit_ada(mirror, respond(forged))
         [coverage] = audit.list_coverage()
@@ -106,9 +106,24 @@ def test_forged_log_is_a_finding(sample: Sample) -> None:
         assert {row.evidence for row in audit.list_accesses()} == {"everybody"}
 
 
+def test_log_of_a_local_number_must_have_exactly_its_own_dataset(tmp_path: Path) -> None:
+    register, grants = PatientRegister(), []
+    for name in ("pupils", "students"):
+        register.publish_pupils(name)
+        grants.append(register.add_grant(dataset=name, fields=("pupil",)))
+        register.exchange(grants[-1], {"pupil:7": ("pupil",)})
+    register.publish_index()
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        for without, is_finding in ((grants[1:], False), (grants, True), ([], True)):
+            audit = SubjectAudit(mirror, "pupil:7", dataset="health/pupils", now_ms=UNTIL_MS)
+            log = register.build_log("pupil:7", without=without)
+            audit.add([respond(log)], "https://health.example")
+            assert [each.is_finding for each in audit.list_coverage()] == [is_finding]
+
+
 def test_result_is_unconfirmed_without_proof_from_every_provider(sample: Sample) -> None:
     register, mirror = sample
-    log = register.build_log("ada")
+    log = register.build_log("ADA")
     for gap, responses in {
         "accesses are missing": [],
         "no usage index": [respond(None)],
@@ -125,7 +140,7 @@ def test_index_without_recount_proves_no_completeness(tmp_path: Path) -> None:
     register = PatientRegister()
     register.exchange(register.add_grant(), {"ADA": ("name",)})
     register.publish_index(confirmed=False)
-    log = register.build_log("ada")
+    log = register.build_log("ADA")
     with open_branch_mirror(register.branch, tmp_path / "unused") as mirror:
         [coverage] = audit_ada(mirror, respond(log)).list_coverage()
     [gap] = coverage.gaps
@@ -140,7 +155,7 @@ def test_index_that_omits_a_grant_is_a_finding(tmp_path: Path) -> None:
         patch.setattr("node.privacy.usage_index.tree.iter_period_grants", lambda *_: ())
         register.publish_index()
     with open_branch_mirror(register.branch, tmp_path / "omitted") as mirror:
-        [coverage] = audit_ada(mirror, respond(register.build_log("ada"))).list_coverage()
+        [coverage] = audit_ada(mirror, respond(register.build_log("ADA"))).list_coverage()
     assert coverage.is_finding and f"omits grant {grant_id.hex()}" in coverage.gaps[0]
 
 
@@ -150,7 +165,7 @@ def test_provider_cannot_hide_a_period_from_an_auditor(tmp_path: Path) -> None:
     for _ in range(2):
         register.exchange(grant_id, {"ADA": ("name",)})
         register.publish_index(register.end_ms)
-        responses.append(respond(register.build_log("ada", until_ms=register.end_ms)))
+        responses.append(respond(register.build_log("ADA", until_ms=register.end_ms)))
         register.start_next_period()
     old, new = responses
     denied = replace(old, periods=new.periods, log=None)
@@ -175,7 +190,7 @@ def test_auditor_notices_an_outdated_index(tmp_path: Path) -> None:
     for grant_id in (register.add_grant(), deferred):
         register.exchange(grant_id, {"ADA": ("name",)})
     register.publish_index()
-    outdated = respond(register.build_log("ada"))
+    outdated = respond(register.build_log("ADA"))
     register.publish_index(register.end_ms + DAY_MS)
     with open_branch_mirror(register.branch, tmp_path) as mirror:
         [coverage] = audit_ada(mirror, outdated).list_coverage()
@@ -192,7 +207,7 @@ def test_expiry_is_no_finding_but_outdates_the_index(tmp_path: Path) -> None:
     for grant_id in (expiring, kept):
         register.exchange(grant_id, {"BEN": ("name",)})
     register.publish_index(register.end_ms)
-    log = register.build_log("ada", until_ms=register.end_ms)
+    log = register.build_log("ADA", until_ms=register.end_ms)
     proofs = tuple(each for each in log.accesses[0] if each.grant_id == kept)
     response = respond(replace(log, accesses=(proofs,)))
     with open_branch_mirror(register.branch, tmp_path / "before") as mirror:

@@ -23,7 +23,7 @@ def test_future_block_timestamps_do_not_disclose_deferred_access(
         SimpleNamespace(now_ms=lambda: 3 * DAY_MS),
     )
     block = SimpleNamespace(time_ms=3 * DAY_MS)
-    deferred = SimpleNamespace(disclosed_from_ms=2 * DAY_MS, normalization=())
+    deferred = SimpleNamespace(disclosed_from_ms=2 * DAY_MS)
     monkeypatch.setattr(access_log, "get_grant", lambda *_: deferred)
     monkeypatch.setattr(access_log, "queried_subjects", lambda *_: {"Ada"})
     for name, found in (("find_header", 7), ("read_leaf", b""), ("parse_block_header", block)):
