@@ -41,7 +41,7 @@ from contracts.calendars import DAY_MS
 GRANTS = 400
 BLOCK_LOOKUPS = 160
 DAILY_LOOKUPS = 20_000
-VISITORS = tuple(f"SYN-VISITOR-{number}" for number in range(3))
+VISITORS = tuple(f"SYN-99999{number}" for number in range(3))
 
 NODE_MEMORY_BYTES = 600 * 10**6
 LONE_LOOKUPS = 200

@@ -12,21 +12,11 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-FORMER_NAMES = {
-    "node.replication.replica.ports": "node.replica.ports",
-    "node.replication.storage.leveldb": "node.storage.leveldb",
-}
-"""The modules that the shared workloads import, and that had another name in version 0.3.0."""
-
 
 def main(name: str, json_path: str) -> None:
     """Run the function `name` in the module of the same name, and write its figures."""
     package = sys.modules["benchmarks"] = ModuleType("benchmarks")
     package.__path__ = [str(Path(__file__).parent)]
-    for current, former in FORMER_NAMES.items():
-        if Path(former.replace(".", "/") + ".py").exists():
-            sys.modules[current] = import_module(former)
-
     workload = getattr(import_module(f"benchmarks.{name}"), name)
     settings = import_module("benchmarks.settings").QUICK
     figures = {}

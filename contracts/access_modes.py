@@ -52,8 +52,13 @@ def classify_query(query: Query) -> ReceiptMode:
 
 
 def naming_conditions(query: Query) -> list[Condition]:
-    """Return the query's `=` and `in` conditions on subject fields."""
-    return [c for c in query.conditions if c.field.is_subject and c.operator in _EQUALITY]
+    """Return the query's conditions on subject fields, which are all `=` or `in`.
+
+    A lookup reads and tags all rows that match the first one. Local numbers come first, so that
+    naming a wrong owner beside a number plate does not hide the lookup from the real owner.
+    """
+    naming = [each for each in query.conditions if each.field.is_subject]
+    return sorted(naming, key=lambda each: each.field.subject_kind != "local")
 
 
 def named_identifiers(condition: Condition) -> list[str]:

@@ -31,7 +31,7 @@ DEEP_GRANTS = 20
 
 def plan_wide(sizes: AgeingSizes) -> list[Plan]:
     """Plan the wide consortium at both ages. Nothing expires, and no job is due."""
-    persons = tuple(f"SYN-VISITOR-{number}" for number in range(5))
+    persons = tuple(f"SYN-99999{number}" for number in range(5))
     plan = Plan(grants=sizes.grants, lookups=sizes.grants, persons=persons)
     return [replace(plan, quarters=quarters) for quarters in WIDE_AGES]
 

@@ -58,7 +58,7 @@ class BulkPair:
         for number in numbers:
             entry: dict[str, Any] = {"grant_id": self.grant_id, "id": f"message-{number}"}
             if side == "receipts":
-                subjects = [f"SYN-{number % 5}"]
+                subjects = [f"SYN-{number % 5:04}"]
                 entry |= {"subjects": subjects, "rows": 1, "size_bytes": 100}
             entries.append(entry)
         return entries

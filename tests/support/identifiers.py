@@ -3,7 +3,9 @@
 from contracts.catalogue import SubjectKinds
 from ledger.genesis import ResidentNumber
 
-RESIDENT_NUMBER = ResidentNumber("ID number", ("SYN-[0-9]", "SYN-[0-9]{4}", "SYN-[0-9]{6}"))
+RESIDENT_NUMBER = ResidentNumber(
+    "ID number", ("SYN-[0-9]", "SYN-[0-9]{4}", "SYN-[0-9]{6}", "[1-9][0-9]{16}[0-9X]")
+)
 
 
 def resident(*names: str | None) -> SubjectKinds:

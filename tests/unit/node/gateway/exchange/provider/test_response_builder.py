@@ -184,19 +184,23 @@ def test_malformed_number_is_refused_without_a_receipt(
     [
         ({}, (), [[2]]),
         ({"spouse_income": 9}, (), []),
+        ({"person": "CX"}, (), []),
         ({}, (RowCondition("district", "=", ("Lake",)),), []),
     ],
 )
 def test_lookup_by_local_number_always_tags_the_resident_of_its_row(
-    tmp_path: Path, conditions: dict[str, int], row_filter: Any, rows: Any
+    tmp_path: Path, conditions: dict[str, Any], row_filter: Any, rows: Any
 ) -> None:
     mixed = replace(MARRIAGES, subject_kinds=(("person", "resident"), ("spouse", "local")))
     with (
         closing(Pipeline(tmp_path, [*PEOPLE, "spouse:BX"], mixed)) as pipeline,
         pipeline.session(new_source(tmp_path), row_filter=row_filter) as session,
     ):
-        outcome = session.request(["spouse_income"], {"where": {"spouse": "BX"} | conditions})
-    assert (outcome.rows, set(outcome.tagged)) == (rows, {"AX", "spouse:BX"})
+        outcome = session.request(["spouse_income"], {"where": conditions | {"spouse": "BX"}})
+    assert (outcome.rows, set(outcome.tagged)) == (
+        rows,
+        {"AX", "spouse:BX", conditions.get("person", "AX")},
+    )
 
 
 def test_unreadable_cell_is_released_as_stored_and_tags_no_resident(tmp_path: Path) -> None:
