@@ -32,8 +32,8 @@ SHARED_WORKLOADS = ("city-traffic", "personal-data", "scale-out")
 """Both versions run the working tree's copy of these, so that they read the same registers."""
 
 _LIST_WORKLOADS = """
-import importlib, json, sys
-WORKLOADS = importlib.import_module(f"{sys.argv[1]}.__main__").WORKLOADS
+import json
+from benchmarks.__main__ import WORKLOADS
 print(json.dumps({function.__name__: name for name, function in WORKLOADS.items()}))
 """
 """A program that maps each workload's function to its name, which may differ between versions."""
@@ -53,7 +53,7 @@ print(json.dumps({function.__name__: name for name, function in WORKLOADS.items(
 def main(commit: str, workloads: tuple[str, ...], rounds: int, json_path: Path | None) -> None:
     """Run the working tree and COMMIT in alternation, and print the ratios of their figures."""
     other = check_out(commit)
-    other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS, _get_package(other)))
+    other_names = json.loads(_run_python(other, "-c", _LIST_WORKLOADS))
     runs: dict[str, dict[str, list[Figures]]] = {}
     for workload in workloads:
         contenders = {"working tree": (ROOT, workload)}
@@ -94,11 +94,6 @@ def check_out(commit: str) -> Path:
     return directory
 
 
-def _get_package(tree: Path) -> str:
-    """Return the name of a tree's own benchmarks. In version 0.3.0, they are in `tests/bench`."""
-    return "benchmarks" if (tree / "benchmarks").is_dir() else "bench"
-
-
 def _run_python(tree: Path, *arguments: str) -> str:
     """Run Python in a tree's environment, and return its output. Raises ClickException."""
     process = subprocess.run(
@@ -135,7 +130,7 @@ def _measure(tree: Path, workload: str) -> Figures:
             click.echo(messages, nl=False)
             return json.load(output)
         options = ("--quick", "--workload", workload, "--json", output.name)
-        _run_python(tree, "-m", _get_package(tree), *options)
+        _run_python(tree, "-m", "benchmarks", *options)
         document = json.load(output)
     figures = document.get("figures", {})
     for result in document["results"]:

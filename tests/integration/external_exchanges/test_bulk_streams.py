@@ -1,6 +1,7 @@
 """Streams of reports and acknowledgements: idempotency, resumption and per-entry errors."""
 
 import asyncio
+import json
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
@@ -14,6 +15,7 @@ import yaml
 from support import event_loop
 from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster
+from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_cluster
 from support.paths import PROJECT
 
@@ -429,5 +431,19 @@ def test_duplicate_of_refused_entry_is_not_reported_as_known(tmp_path: Path) -> 
             "grant-not-active",
             "content-mismatch",
         }
+
+    run(tmp_path, scenario)
+
+
+def test_report_is_converted_to_the_official_spelling_before_it_is_committed(
+    tmp_path: Path,
+) -> None:
+    async def scenario(sides: BulkPair) -> None:
+        [entry] = sides.entries([1])
+        stream = to_ndjson([entry | {"subjects": [" syn-0001", "unknown"]}])
+        assert counts(await sides.send("receipts", stream)) == (1, 1, 0, 0)
+        assert counts(await sides.send("receipts", stream)) == (1, 0, 1, 0)
+        [(_, stored)] = list_exchanges(sides.provider.vault)
+        assert json.loads(stored.query)["subjects"] == ["SYN-0001", "not-a-number:unknown"]
 
     run(tmp_path, scenario)
