@@ -5,6 +5,7 @@ database has rounded or replaced what was inserted, and both forms are searched 
 """
 
 import operator
+import re
 import struct
 import sys
 import unicodedata
@@ -27,7 +28,9 @@ from support import databases
 from support import source_values as values
 from support.source_values import check_refused, check_values, make_fields, read_rows
 
-from node.gateway.sources import charsets
+from contracts.catalogue import SourceField
+from node.gateway.sources import charsets, sql_columns
+from node.gateway.sources.base import SourceDataError
 from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.slow
@@ -121,6 +124,8 @@ POSTGRESQL_COLLATIONS = [
 ]
 POSTGRESQL_SCHEMA = """
     CREATE EXTENSION citext;
+    CREATE EXTENSION hstore;
+    CREATE TYPE public.date AS ENUM ('soon', 'never');
     CREATE COLLATION insensitive
         (provider = icu, locale = 'und-u-ks-level1', deterministic = false);
     CREATE TYPE state AS ENUM ('王', 'open', '');
@@ -212,7 +217,7 @@ class Database:
         columns = [f"c{index} {each}" for index, each in enumerate(declared)]
         for index, each in enumerate(declared):
             # With an index, MySQL converts the operand to the column's type.
-            if not self.is_postgresql and not each.startswith(("json", "mediumtext")):
+            if not self.is_postgresql and not re.match(r"json|\w*text", each):
                 columns.append(f"KEY (c{index})")
         self.run("DROP TABLE IF EXISTS register")
         self.run(f"CREATE TABLE register (id varchar(9) PRIMARY KEY, {', '.join(columns)})")
@@ -222,10 +227,35 @@ class Database:
         with closing(SqlSource("register", url=self.url, table="register")) as source:
             yield source
 
+    @contextmanager
+    def view(self, query: str, kind: str = "VIEW") -> Iterator[SqlSource]:
+        """Create the view `derived`, and drop it afterwards."""
+        self.run(f"CREATE {kind} derived AS {query}")
+        try:
+            with closing(SqlSource("derived", url=self.url, table="derived")) as source:
+                yield source
+        finally:
+            self.run(f"DROP {kind} derived")
+
     def read_column(self, name: str, column_type: ColumnType) -> list[Any]:
         truth = column_type.truth.format(name)
         rows = self.run(f"SELECT {name} IS NULL, {truth} FROM register ORDER BY id")
         return [None if is_null else self._parse(value, column_type) for is_null, value in rows]
+
+    def read_by_id(self, table: str, name: str, column_type: ColumnType) -> dict[str, Any]:
+        """Read a column whose type a view may have changed."""
+        truth = name
+        if column_type.truth == "concat({})":
+            truth = f"concat({name})"
+        elif self.is_postgresql and column_type.field_type == "text":
+            truth = f"{name}::text"  # without the padding that comparisons ignore
+        elif column_type.declared.startswith("bit"):
+            truth = f"{name} + 0"
+        rows = self.run(f"SELECT id, {name} IS NULL, {truth} FROM {table}")
+        return {
+            key: None if is_null else self._parse(value, column_type)
+            for key, is_null, value in rows
+        }
 
     def _to_storable(self, value: Any) -> Any:
         if self.is_postgresql and isinstance(value, str):  # the others store a question mark
@@ -244,6 +274,8 @@ class Database:
     def _parse(self, value: Any, column_type: ColumnType) -> Any:
         if isinstance(value, bytes):  # BIT
             return any(value) if column_type.field_type == "boolean" else int.from_bytes(value)
+        if column_type.field_type in ("boolean", "integer"):
+            return bool(value) if column_type.field_type == "boolean" else int(value)
         if column_type.declared.startswith("timestamp") and not self.is_postgresql:
             return value.replace(tzinfo=UTC)
         return Decimal(repr(value)) if isinstance(value, float) else value
@@ -345,6 +377,191 @@ def test_generated_values_arrive(
     check_table(servers[server], column_types, rows, filtered=filtered)
 
 
+SAMPLES: dict[str, Sequence[Any]] = {
+    "text": ["OPEN", "open", "Zoë", "a ", ""],
+    "integer": [0, 1, 24],
+    "decimal": [Decimal("-1.5"), Decimal("0.25"), Decimal(120)],
+    "boolean": [True, False],
+    "date": [date(1950, 2, 28), date(2024, 1, 31)],
+    "timestamp": [MOMENT, MOMENT + timedelta(hours=1)],
+}
+MODIFIERS = {
+    **dict.fromkeys(["char", "bpchar", "varchar", "bit"], "(8)"),
+    **dict.fromkeys(["enum", "set"], "('open', 'Zoë', 'a')"),
+}
+VIEWS = {
+    "union": ["{0}", "{0}"],
+    "case": ["CASE WHEN id > '0' THEN {0} END"],
+    "coalesce": ["coalesce({0}, NULL)"],
+    "mixed-union": ["{0}", "{1}"],
+    "mixed-case": ["CASE WHEN id <> '0000002' THEN {0} ELSE {1} END"],
+    "mixed-coalesce": ["coalesce({0}, {1})"],
+}
+"""What each branch of a view selects, given a column and one of a similar type."""
+
+
+def list_column_types(server: str) -> list[ColumnType]:
+    """Return every type that the node classifies, followed by variants and unclassified types."""
+    if server == "postgresql":
+        kinds = sql_columns.POSTGRESQL_KINDS
+        more = [*POSTGRESQL_TYPES, *POSTGRESQL_COLLATIONS, text("bpchar")]
+        more += [printed("hstore", "a=>1"), printed("public.date", "soon", "never")]
+    else:
+        kinds = sql_columns.MYSQL_KINDS
+        more = [*MYSQL_TYPES, *MYSQL_CHARSETS, *MYSQL_COLLATIONS]
+        more += [*MARIADB_ONLY, printed("inet6", "::1")] if server == "mariadb" else MYSQL_ONLY
+    classified = []
+    for name, kind in kinds.items():
+        field_type = sql_columns.FIELD_TYPES[kind]
+        if kind != "uuid":  # `more` has it where it exists
+            declared = name + MODIFIERS.get(name, "")
+            classified.append(ColumnType(declared, field_type, SAMPLES[field_type]))
+    return list({each.declared: each for each in [*classified, *more]}.values())
+
+
+def build_view(database: Database, column_types: Sequence[ColumnType], shape: str) -> str:
+    """Return the query of a view that passes each column of `register` through `VIEWS[shape]`."""
+
+    def build_select(pairs: Sequence[tuple[str, str]]) -> str:
+        branches = []
+        for number, expression in enumerate(VIEWS[shape]):
+            columns = ", ".join(f"{expression.format(*pair)} AS {pair[0]}" for pair in pairs)
+            branches.append(f"SELECT concat(id, {number}) AS id, {columns} FROM register")
+        return " UNION ALL ".join(branches)
+
+    def can_combine(pair: tuple[str, str]) -> bool:
+        try:
+            database.run(f"CREATE VIEW trial AS {build_select([pair])}")
+            database.run(f"SELECT 1 FROM trial WHERE concat({pair[0]}) = 'a'")
+        except (psycopg.ProgrammingError, pymysql.OperationalError):
+            return False
+        finally:
+            database.run("DROP VIEW IF EXISTS trial")
+        return True
+
+    def get_family(column_type: ColumnType) -> str:
+        """Keep apart the types that would change their meaning if they were mixed."""
+        if column_type.truth == "concat({})":
+            return column_type.declared
+        special = re.match("bit|instant|timestamp(tz)?", column_type.declared)
+        return column_type.field_type + (special[0] if special else "")
+
+    pairs = []
+    for index, own in enumerate(column_types):
+        following = [*range(index + 1, len(column_types)), *range(index + 1)]
+        similar = [each for each in following if get_family(column_types[each]) == get_family(own)]
+        pairs.append(next(filter(can_combine, ((f"c{index}", f"c{each}") for each in similar))))
+    return build_select(pairs)
+
+
+def check_conditions(
+    database: Database,
+    source: SqlSource,
+    name: str,
+    column_type: ColumnType,
+    routes: Sequence[values.Route],
+) -> None:
+    """Compare conditions on one column with the database's own WHERE clause."""
+    field = SourceField(name, column_type.field_type)
+    fields = [*make_fields(id="text"), field]
+    stored = database.read_by_id(source.name, field.name, column_type)
+    operands = [each for each in dict.fromkeys(stored.values()) if each is not None]
+
+    def ask_database(comparison: str, operand: Any) -> set[str]:
+        start = f"SELECT id FROM {source.name} WHERE"
+        if operand is None:
+            return {key for (key,) in database.run(f"{start} {field.name} IS NULL")}
+        if field.type == "text":  # the node counts case and accents, whatever the collation
+            return {key for key in stored if normalize(stored[key]) == normalize(operand)}
+        literal = str(operand) if database.is_postgresql else operand  # takes the column's type
+        return {key for (key,) in database.run(f"{start} {field.name} {comparison} %s", literal)}
+
+    def check(route: values.Route, where: dict[str, Any], keys: set[str]) -> None:
+        found = Counter(read_rows(source, fields, route, where))
+        assert found == Counter((key, stored[key]) for key in keys), f"{route} {where!a}"
+
+    conditions = [("=", each) for each in [*operands, None]]
+    if field.type not in ("boolean", "text"):
+        conditions += [(each, sorted(operands)[len(operands) // 2]) for each in COMPARISONS]
+    for comparison, operand in conditions:
+        check("query", {field.name: {comparison: operand}}, ask_database(comparison, operand))
+    listed = [*operands[::2], None]
+    row_filter = {field.name: {"in": listed}}
+    keys = {key for each in listed for key in ask_database("=", each)}
+    check("query", {"id": min(keys), **row_filter}, {min(keys)})
+    for route in routes:
+        check(route, row_filter, keys)
+
+
+@pytest.mark.parametrize(
+    ("shape", "routes"),
+    [
+        *(pytest.param(each, ["query"], id=each) for each in ("mixed-union", "mixed-coalesce")),
+        *(
+            pytest.param(each, values.ROUTES, id=f"{each}-with-exports", marks=INTEROP)
+            for each in ("table", *VIEWS)
+        ),
+    ],
+)
+@pytest.mark.parametrize("server", ["postgresql", *MARIADB_AND_MYSQL])
+def test_conditions_select_what_the_database_selects(
+    servers: Databases, server: str, shape: str, routes: Sequence[values.Route]
+) -> None:
+    database, column_types = servers[server], list_column_types(server)
+    rows = list(zip_longest(*([*each.examples, None] for each in column_types)))
+    failures = []
+    with ExitStack() as stack:
+        source = stack.enter_context(database.table([each.declared for each in column_types], rows))
+        if shape != "table":
+            source = stack.enter_context(database.view(build_view(database, column_types, shape)))
+        for column, column_type in zip(source.describe()[1:], column_types, strict=True):
+            if "zerofill" in column_type.declared and column.type != "text":  # a view drops zeros
+                column_type = ColumnType(column.native, str(column.type), [])
+            try:
+                check_conditions(database, source, column.name, column_type, routes)
+            except (AssertionError, SourceDataError) as error:
+                failures.append(f"{column_type.declared} as {column.native}: {error!r:.300}")
+    assert not failures, "\n".join(failures)
+
+
+@pytest.mark.parametrize("kind", ["VIEW", "MATERIALIZED VIEW"])
+def test_char_column_has_no_padding_in_a_view(servers: Databases, kind: str) -> None:
+    database = servers["postgresql"]
+    query = (
+        "SELECT id, coalesce(c0, 'NEW') AS a, CASE WHEN id > '' THEN c0 END AS b, c0 AS c"
+        " FROM register UNION ALL SELECT 'archived', c0, c0, c1 FROM register"
+    )
+    fields = make_fields(id="text", a="text", b="text", c="text")
+    with (
+        database.table(["char(8)", "char(6)"], [("OPEN", "PAID")]),
+        database.view(query, kind) as source,
+    ):
+        for route in values.ROUTES:
+            found = read_rows(source, fields, route, dict.fromkeys("abc", "OPEN"))
+            assert found == [("0000001", "OPEN", "OPEN", "OPEN")]
+
+
+@pytest.mark.parametrize("server", MARIADB_AND_MYSQL)
+@pytest.mark.parametrize("declared", ["decimal(8,2)", "double(8,2)", "float(8,2)"])
+def test_computed_number_is_compared_as_it_is_shown(
+    servers: Databases, server: str, declared: str
+) -> None:
+    database, query = servers[server], "SELECT id, c0 / 3 AS c0 FROM register"
+    with database.table([declared], [(0.01,), (0.02,), (0.04,)]), database.view(query) as source:
+        check_conditions(database, source, "c0", decimal(declared, 8, 2), ["query"])
+
+
+def test_text_in_an_undeclared_encoding_is_not_reported_as_absent(servers: Databases) -> None:
+    database, fields = servers["SQL_ASCII"], make_fields(id="text", c0="text")
+    with database.table(["text"], [("Köln",), ("Kiel",)]) as source:
+        assert read_rows(source, fields, "query", {"c0": "Köln"}) == [("0000001", "Köln")]
+        database.run(r"INSERT INTO register VALUES ('latin', E'K\xf6ln')")
+        assert read_rows(source, fields, "query", {"c0": "Kiel"}) == [("0000002", "Kiel")]
+        for route in values.ROUTES:
+            with pytest.raises(SourceDataError, match="cannot convert to Unicode"):
+                read_rows(source, fields, route, {"c0": "Köln"})
+
+
 @pytest.mark.parametrize("server", ["postgresql", *MARIADB_AND_MYSQL])
 def test_search_beyond_the_range_of_a_column_is_answered(servers: Databases, server: str) -> None:
     zoned = "timestamptz" if server == "postgresql" else "timestamp(6)"
@@ -364,9 +581,10 @@ def test_search_beyond_the_range_of_a_column_is_answered(servers: Databases, ser
 
 @pytest.mark.parametrize("server", ["postgresql", *MARIADB_AND_MYSQL])
 def test_binary_strings_are_refused(servers: Databases, server: str) -> None:
-    declared = "bytea" if server == "postgresql" else "varbinary(9)"
-    with servers[server].table([declared], [(b"ab",)]) as source:
-        check_refused(source, make_fields(id="text", c0="text"), match="c0 .* in a view")
+    binary = ["bytea"] if server == "postgresql" else ["varbinary(9)", "enum('ab') CHARSET binary"]
+    for declared in binary:
+        with servers[server].table([declared], [(b"ab",)]) as source:
+            check_refused(source, make_fields(id="text", c0="text"), match="c0 .* in a view")
 
 
 @pytest.mark.parametrize("server", MARIADB_AND_MYSQL)

@@ -124,6 +124,22 @@ def test_operand_that_the_column_cannot_store(register: Register, name: str, ope
             assert Counter(row[index] for row in found) == expected
 
 
+@pytest.mark.usefixtures("register")
+@pytest.mark.parametrize("expression", ["coalesce({0}, {0})", "CASE WHEN id > '' THEN {0} END"])
+def test_values_arrive_through_a_view(tmp_path: Path, expression: str) -> None:
+    file = tmp_path / "registry.fdb"
+    rows = create_register(file)
+    columns = ", ".join(f"{expression.format(name)} AS {name}" for name in COLUMNS)
+    query = f"SELECT {columns} FROM register UNION ALL SELECT * FROM register"
+    driver = importlib.import_module("firebird.driver")
+    with driver.connect(str(file), user="sysdba", charset="UTF8") as connection:
+        connection.execute_immediate(f"CREATE VIEW twice AS {query}")
+        connection.commit()
+    url = f"firebird+firebird://sysdba@/{file}?charset=UTF8"
+    with closing(SqlSource("twice", url=url, table="twice")) as source:
+        check_values(source, FIELDS, 2 * rows)
+
+
 def test_null_matches_in_every_column(register: Register) -> None:
     source, _ = register
     limits: dict[str, Any] = {"rows_max": 100, "bytes_max": 10**7, "timeout_s": 30}

@@ -32,7 +32,7 @@ MANY_SPELLINGS = ("e\u0301\u00e9" * 9, "a\0" + "e\u0301\u00e9" * 9, "x" + "\u034
 
 @contextmanager
 def open_table(
-    columns: str, rows: Sequence[Row], *, encoding: str = "UTF-8", then: str = ""
+    columns: str, rows: Sequence[Row], *, encoding: str = "UTF-8", then: str = "", table: str = "t"
 ) -> Iterator[tuple[SqlSource, list[Row]]]:
     """Provide a table as a source, and its rows as stored before the statement `then`."""
     with tempfile.TemporaryDirectory() as folder:
@@ -44,7 +44,7 @@ def open_table(
             database.executemany(f"INSERT INTO t VALUES ({', '.join('?' * len(rows[0]))})", rows)
             stored = database.execute("SELECT * FROM t").fetchall()
             database.execute(then)
-        with closing(SqlSource("register", url=f"sqlite:///{path}", table="t")) as source:
+        with closing(SqlSource("register", url=f"sqlite:///{path}", table=table)) as source:
             yield source, stored
 
 
@@ -105,6 +105,22 @@ def test_each_affinity_delivers_what_it_has_stored(rows: list[Row]) -> None:
             for row in stored
         ]
         check_values(source, fields, expected)
+
+
+@pytest.mark.parametrize("name", ["mixed", "MIXED"])
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id, v FROM t WHERE v NOTNULL UNION ALL SELECT id, w FROM t WHERE v ISNULL",
+        "SELECT id, CASE WHEN v NOTNULL THEN v ELSE w END AS v FROM t",
+        "SELECT id, coalesce(v, w) AS v FROM t",
+    ],
+)
+def test_a_view_may_deliver_other_types_than_it_declares(query: str, name: str) -> None:
+    rows = [("1", "7", None), ("2", None, 7)]
+    view = f"CREATE VIEW mixed AS {query}"
+    with open_table("v TEXT, w", rows, then=view, table=name) as (source, _):
+        check_values(source, TEXT_FIELDS, [("1", "7"), ("2", "7")], routes=["query"])
 
 
 def test_codes_that_are_stored_partly_as_integers_are_text() -> None:

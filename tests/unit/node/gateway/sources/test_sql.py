@@ -418,6 +418,15 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
         assert re.fullmatch(rf"SELECT t\.c\s+FROM t\s+WHERE {term}( OR {term})*", statement)
 
 
+@pytest.mark.parametrize("dialect", OTHER_DIALECTS)
+def test_mssql_and_oracle_compare_only_ascii_text(dialect: str) -> None:
+    """A driver may convert an operand to a character set that is narrower than the column's."""
+    charset = sql_columns.get_charset(dialect, types.NVARCHAR(9))
+    for text, is_sent in {"Kiel": True, "Köln": False}.items():
+        condition = Condition(NAME, "=", text)
+        assert bool(sql_statements.push_down(dialect, condition, "c", "text", charset)) == is_sent
+
+
 def test_oracle_number_is_integer_only_with_zero_scale() -> None:
     for declared, kind in (
         (oracle.NUMBER(10, 0), "integer"),
