@@ -325,11 +325,19 @@ class SqlSource(Source):
             if condition.tests_null:
                 placeholders = self.notations.get_null_values(condition.field)
                 predicate = sql_statements.push_down_null(
-                    self._dialect, condition, column, kind, charset, placeholders
+                    self._dialect,
+                    condition,
+                    column,
+                    kind,
+                    charset,
+                    placeholders,
+                    is_computed=table.is_computed,
                 )
             else:
                 stored = expand_spellings(condition, self.notations.spelling)
-                predicate = sql_statements.push_down(self._dialect, stored, column, kind, charset)
+                predicate = sql_statements.push_down(
+                    self._dialect, stored, column, kind, charset, is_computed=table.is_computed
+                )
             predicates.append(predicate)
         return [each for each in predicates if each is not None]
 

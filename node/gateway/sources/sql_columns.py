@@ -223,18 +223,10 @@ def _reflect_other_table(
         kinds[column] = classify_type(dialect, declared)
         by_column[column] = get_charset(dialect, declared)
         columns.append(Column(column, FIELD_TYPES.get(kinds[column]), str(declared), column in key))
-    if dialect == "sqlite" and not _is_stored_in_sqlite(connection, name):
+    if dialect == "sqlite" and name in inspector.get_view_names(schema):
+        # A view's column types come from its first SELECT; the others may differ.
         kinds = dict.fromkeys(kinds, "other")
     return Table(time.monotonic(), tuple(columns), kinds, by_column)
-
-
-def _is_stored_in_sqlite(connection: sqlalchemy.Connection, name: str) -> bool:
-    """Return False for views and virtual tables, whose values need not have the declared types."""
-    found = connection.exec_driver_sql(
-        "SELECT 1 FROM sqlite_master WHERE name = :name COLLATE NOCASE AND rootpage > 0",
-        {"name": name},
-    )
-    return found.first() is not None
 
 
 def get_charset(dialect: str, declared: Any) -> Charset:
@@ -283,6 +275,8 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
     for column, data_type, declared, _, charset in rows:
         by_column[column] = charsets.MYSQL.get(charset or "utf8mb4", charsets.UNKNOWN)
         kinds[column] = _classify_mysql_type(data_type.lower(), declared.lower(), by_column[column])
+        if charset == "binary":  # an ENUM or SET of bytes
+            kinds[column] = "other"
     return Table(
         time.monotonic(),
         tuple(

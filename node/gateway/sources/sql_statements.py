@@ -6,6 +6,10 @@ zone is unknown. If a column's type is too vague, the condition is evaluated onl
 collation treats identical strings as equal, so `=` and `in` use the column's own collation and
 index. Text has no other operators.
 
+In a view (`is_computed`), MariaDB and MySQL send numbers and times with the declared precision, but
+may compare them with another: that of an intermediate result, or of one branch of a UNION. Such
+predicates have a margin of one unit or one day.
+
 A value of the wrong type might be the requested one, such as the number 37 in a text column.
 SQLite can store such values, so its predicates accept all of them.
 """
@@ -73,7 +77,13 @@ class Predicate(NamedTuple):
 
 
 def push_down(
-    dialect: str, condition: Condition, column: str, kind: ColumnKind, charset: Charset
+    dialect: str,
+    condition: Condition,
+    column: str,
+    kind: ColumnKind,
+    charset: Charset,
+    *,
+    is_computed: bool = False,
 ) -> Predicate | None:
     """Translate a condition into a predicate, or return None if it cannot be pushed down."""
     operator = condition.operator
@@ -99,6 +109,11 @@ def push_down(
             return _uuid_predicate(dialect, column, values)
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
+        case "integer" | "decimal" if is_computed and kind in ("decimal", *FLOAT_KINDS):
+            bounds = [float_bounds(Decimal(value)) for value in values]
+            return _range_predicate(operator, column, [(low - 1, high + 1) for low, high in bounds])
+        case "text" if is_computed and "" in values:  # MySQL loses rows if it converts a UNION
+            return None
         case "integer" | "decimal" if dialect not in _SUPPORTED_DIALECTS:
             return _whole_number_predicate(operator, column, kind, values)
         case "integer" | "decimal" if kind in FLOAT_KINDS or (dialect, kind) == ("sqlite", "other"):
@@ -125,7 +140,7 @@ def push_down(
             days = tuple(datetime.fromisoformat(value).date() for value in values)
             return Predicate(column, operator, days, is_exact=True)
         case "date" | "timestamp" if kind in TIMESTAMP_KINDS:
-            return _timestamp_predicate(dialect, condition, column, kind, values)
+            return _timestamp_predicate(dialect, condition, column, kind, is_computed=is_computed)
     return None
 
 
@@ -209,6 +224,8 @@ def push_down_null(
     kind: ColumnKind,
     charset: Charset,
     null_values: Collection[str],
+    *,
+    is_computed: bool = False,
 ) -> Predicate | None:
     """Translate a test for null. The predicate accepts every value that is read as null.
 
@@ -228,7 +245,8 @@ def push_down_null(
                 invalid.append(placeholder)
             elif _may_be_stored(dialect, kind, placeholder):
                 return None
-    predicate = push_down(dialect, Condition(field, "in", tuple(valid)), column, kind, charset)
+    listed = Condition(field, "in", tuple(valid))
+    predicate = push_down(dialect, listed, column, kind, charset, is_computed=is_computed)
     if predicate is None:
         return None
     values = predicate.values
@@ -264,9 +282,9 @@ def _range_predicate(operator: str, column: str, ranges: Sequence[tuple[Any, Any
 
 
 def _timestamp_predicate(
-    dialect: str, condition: Condition, column: str, kind: ColumnKind, values: Sequence[str]
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, *, is_computed: bool
 ) -> Predicate | None:
-    timestamps = [datetime.fromisoformat(value) for value in values]
+    timestamps = [datetime.fromisoformat(value) for value in condition.operands]
     zone = UTC if kind == "zoned" else None
     # MariaDB compares a TIMESTAMP in the session's time zone. Other databases may round the
     # operand.
@@ -277,7 +295,7 @@ def _timestamp_predicate(
     if dialect == "mysql":
         zone = None
     timestamps = [timestamp.replace(tzinfo=zone) for timestamp in timestamps]
-    if is_exact:
+    if is_exact and not is_computed:
         return Predicate(column, condition.operator, tuple(timestamps), is_exact=True)
     try:
         ranges = [(timestamp - DAY, timestamp + DAY) for timestamp in timestamps]

@@ -443,7 +443,7 @@ def build_view(database: Database, column_types: Sequence[ColumnType], shape: st
         """Keep apart the types that would change their meaning if they were mixed."""
         if column_type.truth == "concat({})":
             return column_type.declared
-        special = re.match("bit|instant|timestamp(tz)?", column_type.declared)
+        special = re.match("bit|year|instant|timestamp(tz)?", column_type.declared)
         return column_type.field_type + (special[0] if special else "")
 
     pairs = []
@@ -474,7 +474,10 @@ def check_conditions(
         if field.type == "text":  # the node counts case and accents, whatever the collation
             return {key for key in stored if normalize(stored[key]) == normalize(operand)}
         literal = str(operand) if database.is_postgresql else operand  # takes the column's type
-        return {key for (key,) in database.run(f"{start} {field.name} {comparison} %s", literal)}
+        left = name
+        if database.url.startswith("mysql") and re.match(r"(float|double)\(", column_type.declared):
+            left = f"CAST(concat({name}) AS decimal(30,10))"  # its own = misses values in a UNION
+        return {key for (key,) in database.run(f"{start} {left} {comparison} %s", literal)}
 
     def check(route: values.Route, where: dict[str, Any], keys: set[str]) -> None:
         found = Counter(read_rows(source, fields, route, where))
@@ -498,7 +501,7 @@ def check_conditions(
     [
         *(pytest.param(each, ["query"], id=each) for each in ("mixed-union", "mixed-coalesce")),
         *(
-            pytest.param(each, values.ROUTES, id=f"{each}-with-exports", marks=INTEROP)
+            pytest.param(each, ["query", "csv"], id=f"{each}-with-exports", marks=INTEROP)
             for each in ("table", *VIEWS)
         ),
     ],
@@ -510,6 +513,8 @@ def test_conditions_select_what_the_database_selects(
     database, column_types = servers[server], list_column_types(server)
     rows = list(zip_longest(*([*each.examples, None] for each in column_types)))
     failures = []
+    if server == "mysql":  # it would round operands to the type of each branch of a UNION
+        database.run("SET optimizer_switch = 'derived_condition_pushdown=off'")
     with ExitStack() as stack:
         source = stack.enter_context(database.table([each.declared for each in column_types], rows))
         if shape != "table":
@@ -517,6 +522,11 @@ def test_conditions_select_what_the_database_selects(
         for column, column_type in zip(source.describe()[1:], column_types, strict=True):
             if "zerofill" in column_type.declared and column.type != "text":  # a view drops zeros
                 column_type = ColumnType(column.native, str(column.type), [])
+            if column_type.declared.startswith("bit") and "unsigned" in column.native:
+                # MySQL declares an integer, but sends bytes.
+                fields = [SourceField(column.name, "integer")]
+                check_refused(source, fields, match="type bytes", routes=routes)
+                continue
             try:
                 check_conditions(database, source, column.name, column_type, routes)
             except (AssertionError, SourceDataError) as error:

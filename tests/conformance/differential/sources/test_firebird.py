@@ -18,6 +18,7 @@ from support.source_values import ROUTES, check_values, make_fields, read_rows
 from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.base import Source
 from node.gateway.sources.config import load_sources
+from node.gateway.sources.sql import SqlSource
 
 pytestmark = pytest.mark.interop
 

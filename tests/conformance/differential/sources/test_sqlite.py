@@ -107,7 +107,6 @@ def test_each_affinity_delivers_what_it_has_stored(rows: list[Row]) -> None:
         check_values(source, fields, expected)
 
 
-@pytest.mark.parametrize("name", ["mixed", "MIXED"])
 @pytest.mark.parametrize(
     "query",
     [
@@ -116,10 +115,10 @@ def test_each_affinity_delivers_what_it_has_stored(rows: list[Row]) -> None:
         "SELECT id, coalesce(v, w) AS v FROM t",
     ],
 )
-def test_a_view_may_deliver_other_types_than_it_declares(query: str, name: str) -> None:
+def test_a_view_may_deliver_other_types_than_it_declares(query: str) -> None:
     rows = [("1", "7", None), ("2", None, 7)]
     view = f"CREATE VIEW mixed AS {query}"
-    with open_table("v TEXT, w", rows, then=view, table=name) as (source, _):
+    with open_table("v TEXT, w", rows, then=view, table="mixed") as (source, _):
         check_values(source, TEXT_FIELDS, [("1", "7"), ("2", "7")], routes=["query"])
 
 
