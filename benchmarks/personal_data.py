@@ -1,6 +1,6 @@
 """Workload `personal-data`: an application looks up one resident by her identifier.
 
-This is a node's main job. In addition to the work of `exchanges`, the provider normalizes the
+This is a node's main job. In addition to the work of `exchanges`, the provider validates the
 identifier, computes the resident's tag with its proof and stores both, and the consumer verifies
 the proof. Each lookup is about another resident, so no cache of tags helps.
 """

@@ -60,8 +60,8 @@ class Departments:
     async def where(self, grant: str, field: str, **conditions: Any) -> Any:
         return await self.query(grant, field, {"where": conditions})
 
-    async def count_entries(self, identifier: str) -> int:
-        body = {"identifier": identifier, "reason": "a check"}
+    async def count_entries(self, identifier: str, **scope: str) -> int:
+        body = {"identifier": identifier, "reason": "a check", **scope}
         return len((await self.post(self.steward, "/v1/subject-accesses", body))["unindexed"])
 
 

@@ -18,9 +18,11 @@ from support.prism import run_prism
 from support.runbook_commands import code_blocks
 from support.table_sharing import Departments, describe
 
+from ledger.genesis import ResidentNumber
 from node.admin.server import source_monitor
 from node.gateway.sources import http_probe
 
+NUMBER = ResidentNumber("ID number", ("[0-9]{9}", "SYN-[0-9]", "SYN-[0-9]{4}"))
 UNPROTECTED = [{"field": "protected", "operator": "=", "values": [None]}]
 
 
@@ -50,7 +52,12 @@ def run_with(tmp_path: Path, api: JsonApi) -> Runner:
             with (folder / "registry" / "node.toml").open("a") as file:
                 file.write("\n" + sources.replace("https://api.example", api.url))
 
-        run(tmp_path, lambda pair: scenario(Departments(pair)), prepare=configure)
+        run(
+            tmp_path,
+            lambda pair: scenario(Departments(pair)),
+            prepare=configure,
+            resident_number=NUMBER,
+        )
 
     return run_scenario
 
@@ -66,7 +73,8 @@ def query_sqlite(call: Call) -> object:
                 (1002, 'positive', FALSE, '2024-03-02 08:00:00')""")
         tests = ["changed >= ?" if name == "since" else f"{name} = ?" for name in call.query]
         statement = "SELECT * FROM people WHERE " + " AND ".join(["TRUE", *tests])
-        return [dict(row) for row in database.execute(statement, list(call.query.values()))]
+        rows = database.execute(statement, list(call.query.values()))
+        return [dict(row) | {"code": str(row["code"])} for row in rows]
 
 
 SQLITE_SOURCE = f"""{PEOPLE}url = "https://api.example/people"
@@ -74,6 +82,7 @@ filters = {{ code = ["="], result = ["="], active = ["="], changed = [">="] }}
 filter_names = {{ "changed >=" = "since" }}
 sample = {{ code = "1000" }}"""
 RESULTS = describe(code="text", result="text", active="boolean", changed="timestamp")
+RESULTS["subject_kinds"] = {"code": "local"}
 ACTIVE = [{"field": "active", "operator": "=", "values": ["true"]}]
 
 
@@ -85,7 +94,7 @@ def test_guess_under_another_spelling_reveals_nothing(api: JsonApi, run_with: Ru
             assert await find(code=code, result="positive") == []
             assert await find(code=code, result="negative") == []
         assert await find(code="1001", result="positive") == ["1001"]
-        assert await city.count_entries("1001") == 1
+        assert await city.count_entries("1001", dataset="registry/people") == 1
 
     api.respond = query_sqlite
     run_with(SQLITE_SOURCE, scenario)

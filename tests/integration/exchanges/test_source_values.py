@@ -25,7 +25,7 @@ from support.write_load import wait_for
 pytestmark = pytest.mark.interop
 
 BIN = Path(sys.executable).parent
-PERSONAL = ("--classification", "personal", "--subject-field", "person")
+PERSONAL = ("--classification", "personal", "--subject-field", "person", "--subject-kind", "local")
 PUBLIC = ("--classification", "public")
 
 
@@ -109,7 +109,7 @@ class PublishingConsortium:
             "name": name,
             "title": name,
             "subject_field": "person",
-            "subject_kinds": {"person": "resident"},
+            "subject_kinds": {"person": "local"},
             "sharing": "conditional",
             "classification": "personal",
             "fields": [{"name": key, "type": kind, "meaning": key} for key, kind in types.items()],
@@ -231,14 +231,9 @@ def test_a_late_code_keeps_its_leading_zero(consortium: PublishingConsortium) ->
 
 
 def test_a_late_identifier_with_a_trailing_space_is_found(consortium: PublishingConsortium) -> None:
-    lines = "".join(f"SYN-{number},1\n" for number in range(1_100))
+    lines = "".join(f"SYN-{number:04},1\n" for number in range(1_100))
     file = consortium.write("fines.csv", f"person,fine\n{lines}SYN-9999 ,500\n")
-    refused = consortium.try_add(file, *PERSONAL)
-    assert refused.returncode != 0
-    assert "some identifiers have surrounding whitespace" in refused.stderr
-    assert "--normalize" in refused.stderr
-
-    grant = consortium.add(file, *PERSONAL, "--normalize", "trim")
+    grant = consortium.add(file, *PERSONAL[:-1], "resident")
     assert grant.query(person="SYN-9999") == grant.export()[-1:] == [("SYN-9999", 500)]
 
 
@@ -398,7 +393,16 @@ def test_options_accept_column_headings(
 ) -> None:
     file = consortium.write(f"{name}.csv", f"{heading},Monthly Rent,Note\nP1,300,x\n")
     fields = ("--field", heading, "--field", "Monthly Rent", "--type", "Monthly Rent=text")
-    consortium.add(file, "--classification", "personal", "--subject-field", heading, *fields)
+    consortium.add(
+        file,
+        "--classification",
+        "personal",
+        "--subject-field",
+        heading,
+        "--subject-kind",
+        "local",
+        *fields,
+    )
     dataset = consortium.call("registry", "GET", f"/v1/datasets/registry/{name}")
     subject, rent = dataset["fields"]
     assert (dataset["subject_field"], rent["type"]) == (subject["name"], "text")

@@ -13,9 +13,10 @@ import sqlalchemy
 from support import databases
 
 from contracts.catalogue import Condition, Query, SourceField
+from node.gateway.sources.indexes import INDEXED_ROWS_MIN
 from node.gateway.sources.sql import SqlSource
 
-ROWS = 1_000
+ROWS = INDEXED_ROWS_MIN
 LOCAL = SourceField("person", "text", "local")
 RESIDENT = SourceField("person", "text", "resident", ("AK[0-9]{2}", "[0-9]{4}"))
 CODES = [f"AK{number}" for number in range(ROWS)]
@@ -163,11 +164,8 @@ def connect(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str]
 
 @pytest.fixture
 def register(
-    connect: Callable[[str], Register],
-    request: pytest.FixtureRequest,
-    monkeypatch: pytest.MonkeyPatch,
+    connect: Callable[[str], Register], request: pytest.FixtureRequest
 ) -> Iterator[Register]:
-    monkeypatch.setattr("node.gateway.sources.indexes.INDEXED_ROWS_MIN", ROWS)
     register = connect(request.param)
     with register.cleanup:
         yield register

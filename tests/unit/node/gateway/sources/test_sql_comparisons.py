@@ -21,6 +21,7 @@ from node.gateway.sources.sql import SqlSource
 
 ID = SourceField("id", "integer")
 CODE = SourceField("v", "text", "local")
+NUMBER = SourceField("v", "text", "resident", ("[0-9]{4}",))
 UUID = "6f1e7a52-0000-4000-8000-00000000000a"
 
 POSTGRESQL_TYPES = """
@@ -134,6 +135,24 @@ def test_collation_does_not_change_whom_a_lookup_finds(database: Database, suffi
             assert read(source, where(resident, UUID.upper())) == [0, 1], declared
             exact = [0, 1] if declared in ("uuid", "guid") else [0]
             assert read(source, where(CODE, UUID)) == exact, declared
+
+
+@pytest.mark.parametrize("suffix", ["", "_view"])
+def test_resident_is_found_in_unusual_columns(database: Database, suffix: str) -> None:
+    columns = {"sqlite": ["", "real", "integer"], "postgresql": ["numeric", "oid"]}
+    for declared in columns.get(database.kind, ["int(10) zerofill", "decimal(12, 2) zerofill"]):
+        whole = "70" if declared == "oid" else "70.0"
+        table = database.create_table(declared, "'0070'", "70", whole, "700")
+        with database.open(table + suffix) as source:
+            assert read(source, where(NUMBER, "0070")) == [0, 1, 2], declared
+
+
+def test_column_that_rounds_identifiers_is_refused(database: Database) -> None:
+    with database.open(database.create_table("float(20)", "16777217")) as source:
+        if database.kind == "sqlite":  # all its floats have 64 bits
+            assert read(source, where(CODE, "16777217")) == [0]
+        else:
+            assert "cannot hold identifiers exactly" in source.sample([CODE])["v"].message
 
 
 NULL_CASES = pytest.mark.parametrize(
