@@ -70,6 +70,7 @@ nav:
           - guides/data-protection.md
       - Delegates:
           - guides/founding-a-consortium.md
+          - guides/resident-numbers.md
           - guides/governance.md
       - Operators (setup):
           - guides/capacity-planning.md

@@ -1,10 +1,19 @@
 """The steps of founding a ledger that `concordat-node found` and `concordat consortium` share."""
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
+from functools import wraps
 from itertools import count
+from typing import Any
 
 import click
 
+from common.number_declaration import (
+    find_declaration_error,
+    parse_declaration,
+    patterns_option,
+    translations_option,
+)
 from common.terminal import get_width, print_table, wrap
 from contracts.consortium import SETTINGS, check_genesis
 from ledger.checkpoints import signatures_needed
@@ -26,6 +35,9 @@ CLOCK_SKEW_MS_MAX = 5 * 60_000
 
 TITLE_DIGITS_MAX = 30
 """Limit for a title with its translations, so that they cannot imitate a fingerprint."""
+
+_RANGE_OR_COUNT = re.compile(r"\[[0-9]-[0-9]|\{[0-9]+\}")
+"""The digits of a pattern that do not count towards that limit, as in `[0-9]{9}`."""
 
 
 class UnsafeGenesis(LedgerError):
@@ -62,6 +74,34 @@ settings_option = click.option(
 voters_option = click.option(
     "--voter", "voters", multiple=True, help="A voting department; repeatable. Default: all."
 )
+
+
+def resident_number_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that declare the resident number, and pass it as `resident_number`."""
+
+    @click.option(
+        "--resident-number",
+        "number_title",
+        metavar="TITLE",
+        help="The title of the number with which people sign in to My data.",
+    )
+    @patterns_option
+    @translations_option
+    @wraps(command)
+    def wrapper(
+        number_title: str | None,
+        number_patterns: tuple[str, ...],
+        number_translations: Translations,
+        **options: Any,
+    ) -> None:
+        number = None
+        if number_title is not None:
+            number = parse_declaration(number_title, number_patterns, number_translations)
+        elif number_patterns or number_translations:
+            raise click.UsageError('Also pass a title, such as --resident-number "ID number".')
+        command(resident_number=number, **options)
+
+    return wrapper
 
 
 def check_voters(voters: Sequence[str], founders: Sequence[str]) -> None:
@@ -121,6 +161,8 @@ def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_
     for title in (_join_titles(genesis), *map(_join_titles, genesis.departments)):
         if sum(map(str.isdigit, title)) > TITLE_DIGITS_MAX:
             raise UnsafeGenesis("genesis", "a title could be mistaken for a fingerprint")
+    if genesis.resident_number is not None:
+        _check_resident_number(genesis.resident_number)
     if genesis.created_ms > now_ms + CLOCK_SKEW_MS_MAX:
         raise UnsafeGenesis(
             "genesis",
@@ -129,13 +171,21 @@ def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_
         )
 
 
+def _check_resident_number(number: ResidentNumber) -> None:
+    if (error := find_declaration_error(number)) is not None:
+        raise UnsafeGenesis("genesis", error)
+    literals = [_RANGE_OR_COUNT.sub("", pattern) for pattern in number.patterns]
+    if sum(map(str.isdigit, _join_titles(number) + "".join(literals))) > TITLE_DIGITS_MAX:
+        raise UnsafeGenesis("genesis", "the resident number could be mistaken for a fingerprint")
+
+
 def matches_fingerprint(typed: str, file: GenesisFile) -> bool:
     """Compare a typed fingerprint with that of a genesis, ignoring whitespace."""
     return "".join(typed.split()) == "".join(file.fingerprint.split())
 
 
 def print_genesis(genesis: Genesis) -> None:
-    """Print what the founders agree to: the members, their nodes, the settings and the quorum."""
+    """Print what the founders agree to: members, nodes, resident number, settings and quorum."""
     members = [
         (
             entry.department,
@@ -147,6 +197,7 @@ def print_genesis(genesis: Genesis) -> None:
     ]
     title = f"consortium: {_join_titles(genesis)}, dated {format_time(genesis.created_ms)}"
     print_table(title, ("department", "title", "nodes", "voters"), members)
+    click.echo("\n".join(wrap(describe_resident_number(genesis), get_width())))
     values = {entry.name: entry.value for entry in genesis.settings}
     settings = [
         (name, str(values[name]), str(rule.default), rule.meaning)
@@ -160,7 +211,17 @@ def print_genesis(genesis: Genesis) -> None:
     _print_quorum_table(genesis)
 
 
-def _join_titles(titled: Genesis | EnrolledDepartment) -> str:
+def describe_resident_number(genesis: Genesis) -> str:
+    """Describe the resident number of a genesis, or what it means that there is none."""
+    number = genesis.resident_number
+    if number is not None:
+        return f"resident number: {_join_titles(number)}, matching {' or '.join(number.patterns)}"
+    if genesis.continues is not None:
+        return "resident number: as on the previous ledger"
+    return "resident number: none. My data and consent are unavailable until a vote declares one"
+
+
+def _join_titles(titled: Genesis | EnrolledDepartment | ResidentNumber) -> str:
     titles = (titled.title, *dict(titled.translations).values())
     return " / ".join(" ".join(title.split()) for title in titles)
 

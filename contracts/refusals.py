@@ -188,8 +188,9 @@ REFUSALS: dict[str, ErrorCode] = {
         "the vote.",
     ),
     "invalid-issuer": InvalidRequest(
-        "The description of the sign-in issuer is inconsistent.",
-        "Give both or neither of the claims for representatives.",
+        "The description of the sign-in issuer is inconsistent, or its keys cannot be fetched.",
+        "Correct the description. If the node needs a proxy or a private CA to reach the issuer, "
+        "set it under [outgoing] in node.toml.",
     ),
     "portal-exists": InvalidRequest(
         "A consortium has one portal, and another department runs it with other issuers.",

@@ -65,6 +65,8 @@ def parse_pattern(pattern: str) -> tuple[str, ...]:
 
 
 def _expand_class(items: str) -> str:
+    if "--" in items:  # Some engines for regular expressions read it as a set difference.
+        raise ValueError("a class must not have two hyphens in a row")
     characters: set[str] = set()
     for first, last, single in _CLASS_ITEM.findall(items):
         if single:

@@ -33,11 +33,14 @@ from common.founding import (
     check_before_signing,
     check_voters,
     describe_fault_tolerance,
+    describe_resident_number,
     matches_fingerprint,
     print_genesis,
+    resident_number_options,
     settings_option,
     voters_option,
 )
+from common.number_declaration import declaration_to_json
 from contracts.text_formatting import format_count
 from ledger.checkpoints import signatures_needed
 from ledger.errors import LedgerError
@@ -69,24 +72,23 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
 )
 @voters_option
 @settings_option
-@click.option("--resident-number", "number_title", help="What the resident number is called.")
-@click.option("--number-pattern", "patterns", multiple=True, help="Its format; repeatable.")
+@resident_number_options
 @format_option
 def assemble(
-    number_title: str | None,
-    patterns: tuple[str, ...],
     enrolments: tuple[Path, ...],
     title: str,
     translations: Translations,
     output_path: Path,
     voters: tuple[str, ...],
     settings: tuple[Setting, ...],
+    resident_number: ResidentNumber | None,
     output: Output,
 ) -> None:
     """Create an unsigned genesis from the departments' ENROLMENTS.
 
     \b
     concordat consortium assemble *.enrolment.json --title "Our city" \\
+        --resident-number "ID number" --number-pattern '[0-9]{9}' \\
         --voter housing --voter health --voter transport
     """
     if output_path.exists():
@@ -115,7 +117,7 @@ def assemble(
             created_ms=time.time_ns() // 1_000_000,
             voters=voters,
             settings=settings,
-            resident_number=ResidentNumber(number_title, patterns) if number_title else None,
+            resident_number=resident_number,
         )
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None
@@ -192,6 +194,7 @@ def sign(
             f"Sign on the node's machine: `concordat-node recover-ledger {genesis_path.name}`. If "
             "the keys there are lost, add --recover.",
         )
+    output.note(describe_resident_number(file.genesis))
     _confirm_fingerprint(file, fingerprint)
     output.note(describe_fault_tolerance(len(file.genesis.voters), file.genesis.byzantine_voters))
     signer = LocalRecordKey(keys)
@@ -375,7 +378,10 @@ def show(genesis_path: Path, output: Output) -> None:
         print_fields(str(genesis_path), values)
         print_genesis(file.genesis)
 
-    output.result(values, print_text)
+    declaration = None
+    if (number := file.genesis.resident_number) is not None:
+        declaration = declaration_to_json(number)
+    output.result(values | {"resident_number": declaration}, print_text)
 
 
 @click.command()

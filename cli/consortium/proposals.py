@@ -26,9 +26,15 @@ from common.click_types import ExistingFile
 from common.founding import describe_fault_tolerance
 from common.i18n import Language
 from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
+from common.number_declaration import (
+    declaration_to_json,
+    parse_declaration,
+    patterns_option,
+    translations_option,
+)
 from common.terms.proposals import list_action_rows
 from common.text_files import read_text_file
-from contracts.issuers import issuer_from_json
+from contracts.issuers import Issuer, issuer_from_json
 from contracts.membership import (
     Action,
     AddIssuer,
@@ -37,6 +43,7 @@ from contracts.membership import (
     list_deregistered_issuers,
 )
 from ledger.timestamps import format_time
+from ledger.translations import Translations
 
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
 
@@ -59,7 +66,7 @@ ReasonOption = click.option("--reason", required=True, help="The reason; visible
             "revoke-key",
         ),
         "Rules": ("change-setting", "adopt-document", "upgrade-rules"),
-        "Identity providers": ("add-issuer", "remove-issuer"),
+        "Residents": ("set-resident-number", "add-issuer", "remove-issuer"),
     },
 )
 def propose() -> None:
@@ -296,6 +303,32 @@ def upgrade_rules(writer: Writer, number: int, cancel: bool, reason: str) -> Non
     _propose(writer, reason, "upgrade-rules", number=number, cancel=cancel)
 
 
+@propose.command("set-resident-number")
+@click.argument("title")
+@patterns_option
+@translations_option
+@ReasonOption
+@governance_command
+def set_resident_number(
+    writer: Writer,
+    title: str,
+    number_patterns: tuple[str, ...],
+    number_translations: Translations,
+    reason: str,
+) -> None:
+    """Declare the number with which people sign in.
+
+    TITLE is what people call it. Once a dataset has a resident field, you can only add patterns:
+    repeat the declaration that `consortium status` shows, with a further --number-pattern.
+
+    \b
+    concordat consortium propose set-resident-number "ID number" \\
+        --number-pattern '[0-9]{9}' --reason "for My data"
+    """
+    number = parse_declaration(title, number_patterns, number_translations)
+    _propose(writer, reason, "set-resident-number", resident_number=declaration_to_json(number))
+
+
 @propose.command("add-issuer")
 @click.argument("file", type=ExistingFile)
 @ReasonOption
@@ -305,20 +338,37 @@ def add_issuer(writer: Writer, file: Path, reason: str) -> None:
 
     FILE is its description in JSON. Data subjects sign in there to see who accessed their data.
     FILE contains `url`, `person_claim`, `portal` (the portal's department) and its `client_id`.
-    Nodes fetch the provider's keys themselves.
+    It may add `scope` and `spelling`. The node checks that it can fetch the provider's keys.
 
-    Changing the portal, or a claim that identifies people, permanently ends the consents given
-    through this provider. Use --dry-run to see whether an update would.
+    Changing the portal, a claim or the spelling permanently ends the consents given through this
+    provider. Use --dry-run to see whether an update would.
     """
     issuer = _read_json(file)
-    if not isinstance(issuer, dict) or not {"url", "portal", "client_id"} <= issuer.keys():
+    if (error := _find_issuer_file_error(issuer)) is not None:
         raise CommandError(
-            f"{file} does not describe an identity provider",
-            "Pass a JSON object with `url`, `person_claim`, `portal` and `client_id`.",
+            f"{file} does not describe an identity provider: {error}",
+            "Pass a JSON object with `url`, `person_claim`, `portal` and `client_id`; see "
+            "docs/guides/governance.md.",
         )
     portal = issuer.pop("portal")
     _warn_proposer(writer.client, AddIssuer(portal, issuer_from_json(issuer)))
     _propose(writer, reason, "add-issuer", portal=portal, issuer=issuer)
+
+
+def _find_issuer_file_error(content: Any) -> str | None:
+    """Check the fields here, because a record signed with --keys would omit unknown ones."""
+    if not isinstance(content, dict):
+        return "it is not a JSON object"
+    for name in ("url", "person_claim", "portal", "client_id"):
+        if name not in content:
+            return f"`{name}` is missing"
+    names = ("portal", *Issuer.__struct_fields__)
+    for name, value in content.items():
+        if name not in names:
+            return f"`{name}` is not one of {', '.join(names)}"
+        if not isinstance(value, str):
+            return f"`{name}` must be a string"
+    return None
 
 
 @propose.command("remove-co-approver")
@@ -515,6 +565,8 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
     else:
         print_wrapped(f"voters: {voter_count}")
     print_wrapped(describe_fault_tolerance(voter_count, consortium["settings"]["byzantine-voters"]))
+    number = consortium["resident_number"]
+    print_wrapped(f"resident number: {_summarize_number(number) if number else 'none'}")
     if upgrade := consortium["next_rules"]:
         nodes = [node for entry in consortium["departments"] for node in entry["nodes"]]
         ready_count = sum(
@@ -526,6 +578,11 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
             f"approved and takes effect on {format_time(upgrade['earliest_ms'])} at the "
             f"earliest; {ready_count} of {voter_count} voters support it"
         )
+
+
+def _summarize_number(number: dict[str, Any]) -> str:
+    translations = [f"{tag}={title}" for tag, title in number["translations"].items()]
+    return ", ".join([number["title"], *translations, " or ".join(number["patterns"])])
 
 
 def _describe_nodes(department: dict[str, Any]) -> list[str]:
@@ -570,6 +627,8 @@ def _summarize_action(action: dict[str, Any]) -> str:
                 if value["nodes"]
                 else value["department"]
             )
+        elif name == "resident_number":
+            arguments.append(_summarize_number(value))
         elif name == "issuer":
             arguments += [f"{key}={setting}" for key, setting in value.items() if setting]
         elif isinstance(value, bool):

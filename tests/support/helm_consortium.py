@@ -149,8 +149,9 @@ class HelmConsortium:
         """Found the consortium and start its nodes."""
         found, start = page_section("Found a consortium", guide="kubernetes.md")
         lines = {"housing": found}
+        number = "--resident-number ID --number-pattern 'SYN-[0-9]{4}'"
         for release, options in (
-            (self.health, "--consortium City --founder housing --founder parks"),
+            (self.health, f"--consortium City --founder housing --founder parks {number}"),
             (self.parks, "--coordinator health.example:7400"),
         ):
             name = release.name

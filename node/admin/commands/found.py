@@ -15,12 +15,13 @@ from common.founding import (
     check_voters,
     matches_fingerprint,
     print_genesis,
+    resident_number_options,
     settings_option,
     voters_option,
 )
 from common.terminal import get_width, wrap
 from contracts.calendars import DAY_MS
-from ledger.genesis import EnrolledDepartment, EnrolmentFile, GenesisFile, Setting
+from ledger.genesis import EnrolledDepartment, EnrolmentFile, GenesisFile, ResidentNumber, Setting
 from ledger.translations import Translations
 from node.admin.commands.enrolment import new_node_options
 from node.admin.commands.options import handle_errors
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
 )
 @voters_option
 @settings_option
+@resident_number_options
 @handle_errors
 def found(
     directory: Path,
@@ -67,6 +69,7 @@ def found(
     others: tuple[str, ...],
     voters: tuple[str, ...],
     settings: tuple[Setting, ...],
+    resident_number: ResidentNumber | None,
     **node: Any,
 ) -> None:
     """Create a node, and found a consortium with others.
@@ -79,7 +82,8 @@ def found(
     \b
     concordat-node found /var/lib/concordat --department housing \\
         --title "Housing Bureau" --rpc-address housing.example:7400 \\
-        --consortium "Our city" --founder health --founder tourism
+        --consortium "Our city" --founder health --founder tourism \\
+        --resident-number "ID number" --number-pattern '[0-9]{9}'
     concordat-node found /var/lib/concordat --department health \\
         --title "Health Commission" --rpc-address health.example:7400 \\
         --coordinator housing.example:7400
@@ -87,7 +91,9 @@ def found(
     from node.admin.founding.coordinator import Coordinator
     from node.admin.founding.founder import load_proposal
 
-    has_coordinator_options = consortium or consortium_translations or others or voters or settings
+    has_coordinator_options = (
+        consortium or consortium_translations or others or voters or settings or resident_number
+    )
     if coordinator and not has_coordinator_options:
         check_host_port("--coordinator", coordinator)
     elif consortium and set(others) - {node["department"]} and not coordinator:
@@ -97,7 +103,7 @@ def found(
     else:
         raise click.UsageError(
             "The coordinator passes --consortium, a --founder for each other department, and any "
-            "--voter or --set. Every other founder passes --coordinator instead."
+            "--resident-number, --voter or --set. Every other founder passes --coordinator instead."
         )
     config, enrolment = _prepare_node(directory.resolve(), **node)
 
@@ -109,6 +115,7 @@ def found(
             translations=consortium_translations,
             voters=voters,
             settings=settings,
+            resident_number=resident_number,
         )
         if earlier := load_proposal(config):  # after a restart, keep the fingerprint
             repeated = assemble_at(created_ms=earlier.genesis.created_ms)

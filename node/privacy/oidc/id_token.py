@@ -8,24 +8,27 @@ Every department that receives a request about a person's data verifies the acco
 - Issuer: governance has approved it, and one of the keys that it publishes signed the token.
 - Audience: the requesting department is the portal, and the token was issued for its client id.
 - Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own.
-- Subject: the token identifies the person, or someone whom that person currently represents.
+- Subject: the token identifies the person, or someone whom that person currently represents, by a
+  resident number. Any other value could be the identifier of somebody else in a local register.
 
 The token alone determines whose data is returned, so a portal cannot query anyone else's.
 """
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from joserfc import jws
 from joserfc.errors import JoseError
 
+from common.identifiers import NumberFormat
 from contracts.consortium import may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.grants import GrantEvent
-from contracts.issuers import get_portal
+from contracts.issuers import RegisteredIssuer, get_portal
 from contracts.periods import CLOCK_JUMP_MS_MAX
+from contracts.resident_number import get_patterns
 from contracts.state import View
 from ledger.types import NodeId
 from node.gateway.exchange.errors import SignInRefused
@@ -53,19 +56,27 @@ class IssuerKeysUnavailable(SignInRefused):
         super().__init__("issuer-unavailable", f"this node cannot get the current keys of {issuer}")
 
 
+class _UnusableClaim(SignInRefused):
+    """A token lacks a claim, or has it in another form. The message never has the claim's value."""
+
+    def __init__(self, path: str, problem: str) -> None:
+        super().__init__("sign-in-refused", f"the claim {path} {problem}")
+
+
 @dataclass(frozen=True, slots=True)
 class VerifiedSubject:
     """A signed-in person.
 
     Attributes:
         principal: The person's current identifier, qualified by its issuer.
-        identifiers: Identifiers of the data subject whose access log the person may see, the
-            current one first.
+        identifiers: Resident numbers of the data subject whose access log the person may see, in
+            their official spelling, the current one first.
         represents_until_ms: When the right to represent that subject expires, or None if the person
             is the subject.
         expires_ms: When the sign-in expires.
         registration: The number of the issuer's registration (`contracts.issuers`).
         nonce: The token's `nonce` claim, or empty.
+        number_format: How the issuer writes resident numbers.
     """
 
     principal: str
@@ -73,7 +84,12 @@ class VerifiedSubject:
     represents_until_ms: int | None
     expires_ms: int
     registration: int
-    nonce: str = ""
+    nonce: str
+    number_format: NumberFormat
+
+    def has_number(self, text: str) -> bool:
+        """Return True if this is one of `identifiers`, in the official or the issuer's spelling."""
+        return self.number_format.parse(text, pad=False) in self.identifiers
 
 
 async def validate_id_token(
@@ -133,32 +149,54 @@ async def verify_id_token(
         raise _refusal("the token's issuer is not approved")
     if portal != approved.department:
         raise _refusal(f"the portal is {approved.department}, not {portal}")
-    issuer, registration = registered.issuer, registered.registration
+    issuer = registered.issuer
+    number_format = NumberFormat(get_patterns(view), issuer.spelling)
     claims = await validate_id_token(
         token, keys, issuer=issuer.url, client_id=issuer.client_id, now_ms=now_ms
     )
+    try:
+        subject = _read_subject(claims, registered, number_format, now_ms=now_ms)
+    except _UnusableClaim as error:
+        keys.record_sign_in(issuer.url, claim_error=error.detail)
+        raise
+    keys.record_sign_in(issuer.url)
+    return subject
+
+
+def _read_subject(
+    claims: Mapping[str, Any],
+    registered: RegisteredIssuer,
+    number_format: NumberFormat,
+    *,
+    now_ms: int,
+) -> VerifiedSubject:
+    issuer = registered.issuer
     expires_ms = _get_timestamp_ms(claims, "auth_time") + SIGN_IN_AGE_MS_MAX
     if not -LEEWAY_MS <= expires_ms - now_ms <= SIGN_IN_AGE_MS_MAX + LEEWAY_MS:
         minutes = SIGN_IN_AGE_MS_MAX // 60_000
         raise SignInRefused(
             "sign-in-expired", f"the person signed in more than {minutes} minutes ago"
         )
-    own_identifiers = _parse_identifiers(get_claim(claims, issuer.person_claim))
-    if not own_identifiers:
-        raise _refusal(f"the token has no {issuer.person_claim}")
-    principal = f"{issuer.url} {own_identifiers[0]}"
-    nonce = str(claims.get("nonce", ""))
-    represented = issuer.represented_claim and get_claim(claims, issuer.represented_claim)
-    if not represented:
-        return VerifiedSubject(principal, own_identifiers, None, expires_ms, registration, nonce)
+    identifiers = _read_numbers(claims, issuer.person_claim, number_format)
+    person = VerifiedSubject(
+        principal=f"{issuer.url} {identifiers[0]}",
+        identifiers=identifiers,
+        represents_until_ms=None,
+        expires_ms=expires_ms,
+        registration=registered.registration,
+        nonce=str(claims.get("nonce", "")),
+        number_format=number_format,
+    )
+    if not (issuer.represented_claim and get_claim(claims, issuer.represented_claim)):
+        return person
     until_ms = _get_timestamp_ms(claims, issuer.represented_until_claim)
     if until_ms <= now_ms:
         raise SignInRefused("representation-expired", "the right to represent this person expired")
-    identifiers = _parse_identifiers(represented)
-    if not identifiers:
-        raise _refusal(f"the claim {issuer.represented_claim} identifies nobody")
-    return VerifiedSubject(
-        principal, identifiers, until_ms, min(expires_ms, until_ms), registration, nonce
+    return replace(
+        person,
+        identifiers=_read_numbers(claims, issuer.represented_claim, number_format),
+        represents_until_ms=until_ms,
+        expires_ms=min(expires_ms, until_ms),
     )
 
 
@@ -246,19 +284,28 @@ def _get_timestamp_ms(claims: Mapping[str, Any], path: str) -> int:
     """Return a timestamp claim in milliseconds, or raise `SignInRefused`."""
     value = get_claim(claims, path)
     if type(value) not in (int, float) or not 0 <= value < 2**40:
-        raise _refusal(f"the claim {path} is missing or not a Unix time in seconds")
+        raise _UnusableClaim(path, "is missing or not a Unix time in seconds")
     return int(value * 1_000)
 
 
-def _parse_identifiers(value: object) -> tuple[str, ...]:
-    """Parse one identifier or a list of them, without duplicates, or raise `SignInRefused`."""
-    listed = value if isinstance(value, list) else [] if value is None else [value]
-    identifiers = tuple(dict.fromkeys(str(each) for each in listed if type(each) in (int, str)))
-    if len(identifiers) > IDENTIFIERS_MAX or not all(
-        0 < len(each) <= IDENTIFIER_LENGTH_MAX for each in identifiers
-    ):
-        raise _refusal("the token's identifiers are empty, too long or too many")
-    return identifiers
+def _read_numbers(
+    claims: Mapping[str, Any], path: str, number_format: NumberFormat
+) -> tuple[str, ...]:
+    """Return the current number in a claim, and the former ones that fit, without duplicates."""
+    value = get_claim(claims, path)
+    if value in (None, "", []):
+        raise _UnusableClaim(path, "is missing")
+    # Padding would turn a short account number into some resident's number.
+    parsed = [
+        number_format.parse(str(each), pad=False) if type(each) in (int, str) else None
+        for each in (value if isinstance(value, list) else [value])
+    ]
+    if parsed[0] is None:
+        raise _UnusableClaim(path, "does not contain a resident number")
+    numbers = tuple(dict.fromkeys(each for each in parsed if each is not None))
+    if len(numbers) > IDENTIFIERS_MAX:
+        raise _UnusableClaim(path, f"has more than {IDENTIFIERS_MAX} numbers")
+    return numbers
 
 
 def _refusal(detail: str) -> SignInRefused:

@@ -58,18 +58,20 @@ log = structlog.get_logger("concordat")
 
 
 class IssuerStatus(NamedTuple):
-    """The outcome of the latest fetch from an issuer.
+    """The outcome of the latest fetch from an issuer, and of the latest sign-in there.
 
     Attributes:
         key_count: Number of keys in use. After an error, they are from an earlier fetch.
         error: Why the fetch failed, or "".
         remedy: What to do about it, or "" if the cause is unknown.
+        claim_error: Which claim of its latest valid token was unusable and why, or "".
     """
 
     url: str
     key_count: int
     error: str
     remedy: str = ""
+    claim_error: str = ""
 
 
 @dataclass(slots=True)
@@ -85,6 +87,7 @@ class _Entry:
     keys: tuple[PublicKey, ...] = ()
     error: str = ""
     remedy: str = ""
+    claim_error: str = ""
     started_s: float = -math.inf
     completed_s: float = -math.inf
     succeeded_s: float = -math.inf
@@ -117,7 +120,15 @@ class IssuerKeys:
     def get_status(self, issuer: str) -> IssuerStatus:
         """Return the outcome of the latest fetch. Before the first, it has no keys and no error."""
         entry = self._get_entry(issuer)
-        return IssuerStatus(issuer, len(self.get(issuer)), entry.error, entry.remedy)
+        return IssuerStatus(
+            issuer, len(self.get(issuer)), entry.error, entry.remedy, entry.claim_error
+        )
+
+    def record_sign_in(self, issuer: str, *, claim_error: str = "") -> None:
+        """Report whether a token that the issuer has signed had the claims that My data needs."""
+        self._get_entry(issuer).claim_error = claim_error
+        if claim_error:
+            log.warning("sign-in to My data refused", issuer=issuer, reason=claim_error)
 
     async def refresh(self, issuer: str) -> None:
         """Wait for a fetch that starts after this call. `get_status` reports a failure.

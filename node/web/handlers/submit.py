@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 from pydantic import BaseModel
 
 from contracts.emergencies import EmergencyReview
+from contracts.governance import Propose
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS, decode_body
@@ -22,6 +23,7 @@ from node.system import tracing
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_checks import check_action
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.scope import check_write_scope
 from node.web.tokens import Token, principal_key
@@ -159,6 +161,8 @@ async def submit(
     Raises:
         Problem: The record is refused, the node is busy, or the wait timed out.
     """
+    if record.header.kind == "consortium.propose":
+        return await _submit_proposal(department, record, sender, wait=wait, dry_run=dry_run)
     if dry_run:
         return dry_run_record(department, record)
     grant_id = None
@@ -169,6 +173,22 @@ async def submit(
         return await _submit(department, record, sender, wait=wait)
     async with block_releases(department, grant_id, record):
         return await _submit(department, record, sender, wait=wait)
+
+
+async def _submit_proposal(
+    department: DepartmentContext, record: Record, sender: str, *, wait: Wait, dry_run: bool
+) -> WriteResult | DryRunResult:
+    preview = await read_with_catch_up(
+        department, lambda: dry_run_record(department, record), lambda result: not result.allowed
+    )
+    if preview.allowed:  # so only a member's signature can make this node contact a URL
+        body: Propose = decode_body(record.header)
+        preview.warnings = await check_action(department, body.action)
+    if dry_run:
+        return preview
+    result = await _submit(department, record, sender, wait=wait)
+    result.warnings = preview.warnings
+    return result
 
 
 @tracing.traced("submit record")

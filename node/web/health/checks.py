@@ -324,9 +324,9 @@ def check_peers(peers: Sequence[PeerState]) -> HealthCheck:
 
 
 def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
-    """Return one check for each identity provider from which a fetch has completed."""
+    """Return the outcome of the latest fetch from each identity provider, and unusable claims."""
     checks = []
-    for url, key_count, error, advice in issuers:
+    for url, key_count, error, advice, claim_error in issuers:
         remedy = LocalizedText(advice) if advice else ""
         if error and key_count:
             text = LocalizedText(
@@ -341,6 +341,16 @@ def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
         elif key_count:
             text = LocalizedText("the signing keys of %(url)s are available", url=url)
             checks.append(HealthCheck("issuers", "ok", text))
+        if claim_error:
+            text = LocalizedText(
+                "the latest sign-in at %(url)s was refused: %(why)s", url=url, why=claim_error
+            )
+            remedy = LocalizedText(
+                "Ask the provider which scope puts this claim into ID tokens, and how it is "
+                "written. Correct the scope, the claim or the spelling with `concordat consortium "
+                "propose add-issuer`."
+            )
+            checks.append(HealthCheck("sign-in", "warning", text, remedy))
     return checks
 
 

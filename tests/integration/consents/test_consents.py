@@ -103,7 +103,10 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
     ):
         with pytest.raises(RpcError, match=code):
             await store(terms, CLEO, signed_nonce)
-    await store(seen, CLEO, nonce)
+    with pytest.raises(RpcError, match="does not contain a resident number"):
+        await store(seen, "pupil:1001", nonce)
+    await store(seen, CLEO.lower(), nonce)
+    await store(seen, CLEO, nonce)  # the same person
     with pytest.raises(RpcError, match="consent-exists"):
         await store(seen, BEN, nonce)
     assert not await is_released(pair, grant_id, CLEO), "it is not on the ledger"

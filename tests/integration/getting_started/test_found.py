@@ -55,9 +55,11 @@ def founders(tmp_path: Path) -> Iterator[Founders]:
 def test_outsiders_are_refused_and_shown_while_founders_finish(founders: Founders) -> None:
     health = founders.start("health")
     health.expect("cannot reach the coordinator")
-    housing = founders.start("housing", "--set", "decide-days-open=7")
+    number = ("--resident-number", "BSN", "--number-pattern", "[0-9]{9}")
+    housing = founders.start("housing", "--set", "decide-days-open=7", *number)
     health.expect("health, housing")
     assert re.search("decide-days-open.*7", health.output)
+    assert "resident number: BSN, matching [0-9]{9}" in health.output
 
     outsider = founders.start("outsider")
     impostor = founders.start("impostor", "--department", "health")

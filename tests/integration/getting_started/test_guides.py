@@ -21,6 +21,7 @@ from concordat_client import Client, Problem
 from support.cluster import Cluster, Department
 from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
+from support.issuer_server import serve_issuer
 from support.paths import PROJECT
 from support.proposals import write_invitation
 from support.requirements import needs_tool
@@ -99,8 +100,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("founded"), TITLES)
     try:
         found_consortium(cluster)
-        cluster.start()
-        yield cluster
+        with serve_issuer(cluster["housing"].folder) as server:
+            issuer = issuer_json(url=server.url, portal="housing")
+            (cluster["housing"].folder / "issuer.json").write_text(json.dumps(issuer))
+            cluster.start()
+            yield cluster
     finally:
         cluster.close()
 
@@ -202,9 +206,12 @@ def test_delegate_proposes_calendar(cluster: Cluster) -> None:
     assert get_proposal(cluster, proposal_id)["status"] == "open"
 
 
+def test_delegate_proposes_resident_number(cluster: Cluster) -> None:
+    [command] = page_section("Declare or change it later", guide="resident-numbers.md")
+    assert get_proposal(cluster, propose(cluster, command))["status"] == "open"
+
+
 def test_delegate_proposes_identity_provider(cluster: Cluster) -> None:
-    issuer = issuer_json(portal="housing")
-    (cluster["housing"].folder / "issuer.json").write_text(json.dumps(issuer))
     [command] = page_section("Add an identity provider for citizens", guide="governance.md")
     assert get_proposal(cluster, propose(cluster, command))["status"] == "open"
 

@@ -28,7 +28,11 @@ class GovernanceScenario(Scenario):
         if with_grant:
             super().__init__(city)
         else:
-            Ledger.__init__(self, city)
+            self.restart(city)
+
+    def restart(self, city: InMemoryConsortium) -> None:
+        """Replace the ledger with an empty one of this consortium."""
+        Ledger.__init__(self, city)
 
     @property
     def names(self) -> tuple[str, ...]:

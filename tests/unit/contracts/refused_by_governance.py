@@ -1,5 +1,7 @@
 """Refusal cases for governance and for suspended or retired departments."""
 
+from dataclasses import replace
+
 import msgspec
 from support.factories import (
     joining_enrolment,
@@ -25,9 +27,10 @@ from contracts.membership import (
     RetireDepartment,
     RetireNode,
     RevokeKey,
+    SetResidentNumber,
     SuspendDepartment,
 )
-from ledger.genesis import EnrolledDepartment, RecordKey, SignedEnrolment
+from ledger.genesis import EnrolledDepartment, RecordKey, ResidentNumber, SignedEnrolment
 from ledger.statements import NO_LEDGER
 from unit.contracts import (
     refused_by_catalogue,
@@ -351,6 +354,23 @@ def too_many_keys_in_department(governance: GovernanceScenario) -> Submission:
 def representation_without_an_end(governance: GovernanceScenario) -> Submission:
     issuer = msgspec.structs.replace(sign_in_issuer(), represented_until_claim="")
     return governance.proposal(AddIssuer("health", issuer))
+
+
+@refused("invalid-issuer")
+def scope_without_openid(governance: GovernanceScenario) -> Submission:
+    issuer = msgspec.structs.replace(sign_in_issuer(), scope="openid2 profile")
+    return governance.proposal(AddIssuer("health", issuer))
+
+
+@refused("no-resident-number")
+def issuer_without_resident_number(governance: GovernanceScenario) -> Submission:
+    governance.restart(replace(governance.city, resident_number=None))
+    return governance.proposal(AddIssuer("health", sign_in_issuer()))
+
+
+@refused("invalid-resident-number")
+def replacement_of_used_resident_number(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(SetResidentNumber(ResidentNumber("BSN", ("[0-9]{9}",))))
 
 
 @refused("portal-exists")

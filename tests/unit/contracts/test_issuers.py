@@ -44,6 +44,7 @@ def is_consent_in_force(governance: GovernanceScenario) -> bool:
         AddIssuer(PORTAL, replace(ISSUER, person_claim="email")),
         AddIssuer(PORTAL, replace(ISSUER, represented_claim="ward")),
         AddIssuer(PORTAL, replace(ISSUER, represented_until_claim="until")),
+        AddIssuer(PORTAL, replace(ISSUER, spelling="EE########")),
         AddIssuer(PORTAL, WITHOUT_REPRESENTATIVES),
     ],
 )
@@ -61,6 +62,7 @@ def test_deregistration_ends_consents_for_good(
     "action",
     [
         AddIssuer(PORTAL, replace(ISSUER, client_id="renamed")),
+        AddIssuer(PORTAL, replace(ISSUER, scope="openid national_id")),
         AddIssuer(PORTAL, replace(OTHER_ISSUER, person_claim="email")),
         RemoveIssuer(OTHER_ISSUER.url),
         SuspendDepartment(PORTAL),

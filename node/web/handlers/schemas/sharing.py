@@ -468,21 +468,28 @@ class ExchangeRequestBody(RequestModel):
 
 
 class WriteResult(BaseModel):
-    """A record's location on the ledger. `certified` is true if enough voters signed its block."""
+    """A record's location on the ledger.
+
+    Attributes:
+        certified: Whether enough voters have signed its block.
+        warnings: Possible mistakes in a proposal. Absent if there are none.
+    """
 
     record_id: Hex32
     height: int
     leaf_index: int
     certified: bool
+    warnings: list[str] = Field(default=[], exclude_if=lambda warnings: not warnings)
 
 
 class DryRunResult(BaseModel):
-    """The response to `dry_run=true`."""
+    """The response to `dry_run=true`. `warnings` is as in `WriteResult`."""
 
     allowed: bool
     code: str | None = None
     detail: str | None = None
     remedy: str | None = None
+    warnings: list[str] = Field(default=[], exclude_if=lambda warnings: not warnings)
 
 
 class PublishResult(WriteResult):

@@ -85,7 +85,7 @@ async def find_usage(
     token: Portal,
     id_token: IdTokenHeader,
     user_code: Annotated[
-        str, Query(alias="userCode", max_length=200, description="the person's identifier")
+        str, Query(alias="userCode", max_length=200, description="the resident number")
     ],
     _: Annotated[str, Header(alias="X-Road-UserId", max_length=200)],
     start: Annotated[AwareDatetime | None, Query(alias="periodStart", description=_PERIOD)] = None,
@@ -100,7 +100,7 @@ async def find_usage(
     Each quarter in the range is read separately, so a short range is faster.
     """
     person = await my_data.authenticate_person(department, id_token)
-    if user_code not in person.identifiers:
+    if not person.has_number(user_code):
         detail = "userCode does not match the signed-in person"
         raise Problem("sign-in-refused", detail, code="sign-in-refused")
     since_ms = 0 if start is None else max(0, int(start.timestamp() * 1_000))

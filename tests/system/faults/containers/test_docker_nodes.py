@@ -44,7 +44,7 @@ class Department:
         command = re.sub(r"--publish=(127.0.0.1:)?", f"--publish={address}:", command)
         if self.name != "housing":
             command = re.sub(
-                "--consortium .*", f"--coordinator {ADDRESSES['housing']}:7400", command
+                "(?s)--consortium .*", f"--coordinator {ADDRESSES['housing']}:7400", command
             )
         return re.sub(r"(=|docker \w+ )concordat", rf"\1{self.name}", command)
 

@@ -59,6 +59,36 @@ def test_founders_see_certificate_quorum_before_signing(
     assert json.loads(done.output)["signatures_needed"] == int(row[0])
 
 
+def test_founders_see_the_resident_number(tmp_path: Path) -> None:
+    options = ("--resident-number=ID", "--number-pattern=[a-z]{9}", "--number-translation=nl=BSN")
+    line = "resident number: ID / BSN, matching [a-z]{9}"
+    assert line in founded(tmp_path, 1, *options)
+    for command in (["show"], ["sign", "--keys=keys", "--department=department-0"]):
+        assert (
+            line
+            in CliRunner().invoke(main, ["consortium", *command, str(tmp_path / "g.json")]).output
+        )
+
+
+def test_founders_see_that_there_is_no_resident_number(tmp_path: Path) -> None:
+    assert "resident number: none." in founded(tmp_path, 1)
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ("--resident-number=ID", "needs a title and 1 to 16"),
+        ("--resident-number= --number-pattern=1", "needs a title and 1 to 16"),
+        ("--number-pattern=[0-9]{9}", "Also pass a title"),
+        ("--resident-number=ID --number-pattern=[0-9]+", "is invalid"),
+        ("--resident-number=ID --number-pattern=[0-9Xx]", "two spellings"),
+    ],
+)
+def test_invalid_resident_number_is_rejected(tmp_path: Path, options: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        founded(tmp_path, 1, *options.split())
+
+
 def test_genesis_in_which_all_voters_may_be_byzantine_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="byzantine-voters = 3 needs more than 3 voters"):
         founded(tmp_path, 3, "--set", "byzantine-voters=3")

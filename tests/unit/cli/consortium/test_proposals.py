@@ -16,7 +16,7 @@ from cli.main import main
 HEALTH, FISHERIES = "a" * 64, "ab" + "c" * 62
 PROPOSAL, OTHER = "5b88423e" + "0" * 56, "5b88423f" + "0" * 56
 WRITTEN = "9" * 64
-ISSUER = {"url": "https://id.example", "client_id": "my-data"}
+ISSUER = {"url": "https://id.example", "client_id": "my-data", "person_claim": "number"}
 CONSENT_WARNING = "permanently ends every consent given by signing in with https://id.example"
 
 
@@ -43,6 +43,7 @@ CONSORTIUM = {
     "settings": {"byzantine-voters": 0},
     "next_rules": None,
     "portal": "health",
+    "resident_number": None,
     "issuers": [ISSUER],
 }
 SHOWN = {
@@ -150,6 +151,10 @@ COMMANDS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
     "remove-co-approver": (
         ("health/residents", "housing"),
         {"publisher": "health", "dataset": "residents", "department": "housing"},
+    ),
+    "set-resident-number": (
+        ("BSN", "--number-pattern=[0-9]{9}"),
+        {"resident_number": {"title": "BSN", "patterns": ["[0-9]{9}"], "translations": {}}},
     ),
     "remove-issuer": (("https://id.example",), {"url": "https://id.example"}),
 }

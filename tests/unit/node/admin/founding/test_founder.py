@@ -21,6 +21,7 @@ from ledger.genesis import (
     EnrolmentFile,
     GenesisFile,
     RecordKey,
+    ResidentNumber,
     parse_genesis_file,
 )
 from ledger.signatures import Signer
@@ -140,6 +141,31 @@ def test_coordinator_cannot_display_a_fingerprint_of_its_choice(
     with pytest.raises(UnsafeGenesis, match="malformed") as error:
         ceremony.founder.enrol()
     assert fake not in str(error.value)
+
+
+def test_resident_number_cannot_imitate_a_fingerprint(ceremony: Ceremony) -> None:
+    groups = tuple(str(number) for number in range(12345, 12357))
+    for number in (
+        ResidentNumber(" ".join(groups), ("A",)),
+        ResidentNumber("ID", ("A",), (("nl", " ".join(groups)),)),
+        ResidentNumber("fingerprint", groups),
+        ResidentNumber("fingerprint", ("".join(f"[{group}]" for group in groups),)),
+    ):
+        ceremony.offer = assemble(ceremony.entries, resident_number=number)
+        with pytest.raises(UnsafeGenesis, match="mistaken for a fingerprint"):
+            ceremony.founder.enrol()
+
+
+def test_many_patterns_are_not_mistaken_for_a_fingerprint(ceremony: Ceremony) -> None:
+    number = ResidentNumber("ID", tuple(f"[1-9][0-9]{{{count}}}" for count in range(5, 21)))
+    ceremony.offer = assemble(ceremony.entries, resident_number=number)
+    assert ceremony.founder.enrol().genesis.resident_number == number
+
+
+def test_founder_refuses_a_second_spelling(ceremony: Ceremony) -> None:
+    ceremony.offer = assemble(ceremony.entries, resident_number=ResidentNumber("ID", ("[Xx]",)))
+    with pytest.raises(UnsafeGenesis, match="two spellings"):
+        ceremony.founder.enrol()
 
 
 def test_incomplete_keys_of_a_killed_founder_are_replaced(tmp_path: Path) -> None:

@@ -19,8 +19,10 @@ from support.id_tokens import FixedKeys
 
 from contracts.grants import GrantEvent
 from contracts.issuers import Issuer, Portal, RegisteredIssuer
-from contracts.state import PORTAL
+from contracts.resident_number import ResidentNumberState
+from contracts.state import PORTAL, RESIDENT_NUMBER
 from ledger.codec import encode
+from ledger.genesis import ResidentNumber
 from node.gateway.exchange.errors import SignInRefused
 from node.privacy.oidc import id_token
 from node.privacy.oidc.id_token import VerifiedSubject, verify_id_token, verify_recorded_id_token
@@ -28,6 +30,7 @@ from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.replication.runtime import ledger_time
 
 ADA = "SYN-0001"
+NUMBER = ResidentNumber("ID number", ("SYN-[0-9]{4}", "[0-9]{9}"))
 OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
 
 
@@ -35,16 +38,22 @@ class FakeLedger:
     """A ledger state that lists the given issuer."""
 
     def __init__(self, issuer: Issuer) -> None:
-        self._value = encode(Portal(id_tokens.PORTAL, (RegisteredIssuer(issuer, 1),), 1))
+        self._values = {
+            PORTAL: encode(Portal(id_tokens.PORTAL, (RegisteredIssuer(issuer, 1),), 1)),
+            RESIDENT_NUMBER: encode(ResidentNumberState(NUMBER, is_in_use=True)),
+        }
 
     def get(self, key: bytes) -> bytes | None:
-        return self._value if key == PORTAL else None
+        return self._values.get(key)
 
 
 def verify(
     token: str, *, portal: str = id_tokens.PORTAL, keys: IssuerKeys | None = None
 ) -> VerifiedSubject:
-    ledger, now_ms = FakeLedger(id_tokens.issuer()), time.time_ns() // 1_000_000
+    ledger, now_ms = (
+        FakeLedger(id_tokens.issuer(spelling="NL#########")),
+        time.time_ns() // 1_000_000,
+    )
     keys = keys or FixedKeys()
     return asyncio.run(verify_id_token(ledger, token, keys, portal=portal, now_ms=now_ms))
 
@@ -60,8 +69,57 @@ def test_every_supported_algorithm_is_accepted(algorithm: str) -> None:
     assert (found.identifiers, found.represents_until_ms) == ((ADA,), None)
 
 
-def test_subject_may_have_several_identifiers() -> None:
-    assert verify(id_tokens.token([17, "B-4", 17])).identifiers == ("17", "B-4")
+def _as_guardian_of(number: Any) -> str:
+    return id_tokens.token("SYN-0009", represents={"number": number, "until": 2**33})
+
+
+@pytest.mark.parametrize("make_token", [id_tokens.token, _as_guardian_of])
+@pytest.mark.parametrize(
+    ("claim", "numbers"),
+    [
+        (" syn-0001 ", (ADA,)),
+        ("NL012345672", ("012345672",)),
+        ([123456782, "syn-0001", "NL123456782"], ("123456782", ADA)),
+        ([ADA, "pupil:1001", 12345672, "", None, "x" * 300, "SYN-0002"], (ADA, "SYN-0002")),
+    ],
+)
+def test_numbers_are_converted_and_unfitting_former_ones_dropped(
+    make_token: Callable[[Any], str], claim: Any, numbers: tuple[str, ...]
+) -> None:
+    assert verify(make_token(claim)).identifiers == numbers
+
+
+@pytest.mark.parametrize("make_token", [id_tokens.token, _as_guardian_of])
+@pytest.mark.parametrize(
+    "claim",
+    [
+        *("pupil:1001", "not-a-number:1", "12345672", 12345672, "BE012345672", 123456782.0, True),
+        *({"id": ADA}, [[ADA]], ["pupil:1001", ADA], [None, ADA]),
+    ],
+)
+def test_current_number_must_fit_without_padding(
+    make_token: Callable[[Any], str], claim: Any
+) -> None:
+    with pytest.raises(SignInRefused, match="number does not contain a resident number"):
+        verify(make_token(claim))
+
+
+def test_portal_may_name_the_person_in_the_spelling_of_the_issuer() -> None:
+    person = verify(id_tokens.token("NL012345672"))
+    candidates = ("NL012345672", "012345672", "12345672", "NL123456782")
+    assert list(filter(person.has_number, candidates)) == ["NL012345672", "012345672"]
+
+
+def test_only_signed_tokens_report_a_missing_claim_until_the_next_sign_in() -> None:
+    keys = FixedKeys()
+    for token, error in (
+        (id_tokens.token(None, key=OTHER_KEY), ""),
+        (id_tokens.token(None), "the claim number is missing"),
+        (id_tokens.token(ADA), ""),
+    ):
+        with suppress(SignInRefused):
+            verify(token, keys=keys)
+        assert keys.get_status(id_tokens.URL).claim_error == error
 
 
 def test_representative_gets_identifiers_of_represented_person() -> None:
