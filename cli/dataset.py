@@ -135,6 +135,7 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
         "Subject field": value["subject_field"],
         "Identifiers": [f"{key}: {kind} number" for key, kind in value["subject_kinds"].items()],
         "Change column": value["change_field"],
+        "Nested data": ", ".join(description["nested_fields"]),
         "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
         "Co-approvers": ", ".join(value["co_approvers"]),
         "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],

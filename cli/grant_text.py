@@ -46,6 +46,7 @@ def _list_terms(details: dict[str, Any], pending: GrantRequest | None = None) ->
         subject_field=details["subject_field"],
         local_fields=details["local_fields"],
         is_external=details["reported"],
+        nested_fields=tuple(details["nested_fields"]),
         margin_ms=details["disclosed_from_ms"] - details["deferred_until_ms"],
     )
     current = _parse_terms(details, details)
@@ -92,9 +93,11 @@ def list_term_changes(details: dict[str, Any], new: dict[str, Any]) -> list[str]
 
 def print_changes(details: dict[str, Any]) -> None:
     """Print the terms that an amendment or a partial approval changes, if there is one."""
-    rows = [row for row in _list_terms(details, _get_pending_terms(details)) if row.changes]
+    terms = _list_terms(details, _get_pending_terms(details))
+    rows = [row for row in terms if row.changes]
     pending = details["pending"]
     if pending is not None and (rows or pending["version"] != details["version"]):
+        rows += [row for row in terms if row.is_warning]
         summary = summarize_rows(rows) | _summarize_effect(details, _get_pending_terms(details))
         print_summary(f"version {pending['version']} is not approved yet:", summary)
     elif rows:

@@ -40,9 +40,11 @@ def policy_simulate(
 ) -> None:
     """Show how a policy would have decided past requests.
 
-    FILE contains a Cedar policy for DATASET. A renewal with limits, a second grant with limits, and
-    a request after a revocation or during a suspension go to a steward, even if the policy permits
-    them. This policy approves requests for at most 100 rows:
+    FILE contains a Cedar policy for DATASET. A renewal with limits, a second grant with limits, a
+    request after a revocation or during a suspension, and one for a nested field under consent go
+    to a steward, even if the policy permits them.
+
+    This policy approves requests for at most 100 rows:
 
     \b
     permit(principal, action, resource)

@@ -16,10 +16,13 @@ _VOCABULARY_LISTS = {"purpose": "purposes", "legal basis": "legal_bases"}
 
 def summarize_rows(rows: Iterable[Row]) -> dict[str, list[str]]:
     """Convert rows for `print_summary`. A changed row is marked, and followed by its old value."""
-    return {
-        f"{row.label} (changed)" if row.changes else row.label: [row.text, *row.changes]
-        for row in rows
-    }
+    return {_format_label(row): [row.text, *row.changes] for row in rows}
+
+
+def _format_label(row: Row) -> str:
+    if row.is_warning:
+        return f"{row.label} (warning)"
+    return f"{row.label} (changed)" if row.changes else row.label
 
 
 def resolve_term(client: Client, kind: Literal["purpose", "legal basis"], text: str) -> str:

@@ -131,6 +131,8 @@ class Description(Format, frozen=True):
         service: The interface of a service (`contracts.services`), or None for a table. A service's
             `subject_field` only names its identifiers, and is not among its fields.
         translations: Of the title.
+        nested_fields: The fields of a table about people that contain lists or objects as text,
+            which can describe other persons. Sorted and unique.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
@@ -142,6 +144,7 @@ class Description(Format, frozen=True):
     service: Service | None = None
     translations: Translations = ()
     description_translations: TextTranslations = ()
+    nested_fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)] = ()
 
     def __post_init__(self) -> None:
         """Reject translations that are not in canonical order."""
@@ -221,6 +224,8 @@ class Dataset(Format, frozen=True):
         earlier_retentions: For each time that the retention was shortened, the end of the period
             in Unix time, and the retention in milliseconds that applies to receipts before then.
         translations: Of the title. Copied from the description.
+        nested_since: Each of the description's `nested_fields`, with the height at which it was
+            declared as such, or 0 if it has been nested since it was first published.
     """
 
     publisher: Identifier
@@ -240,6 +245,12 @@ class Dataset(Format, frozen=True):
     service: Service | None = None
     earlier_retentions: tuple[tuple[Natural, Natural], ...] = ()
     translations: Translations = ()
+    nested_since: tuple[tuple[FieldName, Natural], ...] = ()
+
+    @property
+    def nested_fields(self) -> tuple[str, ...]:
+        """The fields that contain lists or objects as text."""
+        return tuple(name for name, _ in self.nested_since)
 
     @property
     def is_personal(self) -> bool:

@@ -201,6 +201,7 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
         find_invalid_service(description)
         or _find_invalid_subjects(description)
         or _find_invalid_change_field(description)
+        or _find_invalid_nested_fields(description)
     )
     if problem is not None:
         return Refusal("invalid-dataset", problem)
@@ -260,6 +261,15 @@ def _find_invalid_subjects(description: Description) -> str | None:
             f"subject_kinds must list exactly the subject fields ({', '.join(subject_fields)}), "
             "each as resident (the number with which people sign in) or local (any other number)"
         )
+    return None
+
+
+def _find_invalid_nested_fields(description: Description) -> str | None:
+    names = description.nested_fields
+    if names and (description.service is not None or description.subject_field is None):
+        return "only a table with a subject field has nested_fields"
+    if list(names) != sorted(description.fields_by_name.keys() & names):
+        return "nested_fields must name fields of the table, sorted and without duplicates"
     return None
 
 
@@ -347,11 +357,23 @@ def _put_dataset(
         pinned=pinned,
         service=description.service,
         earlier_retentions=earlier_retentions,
+        nested_since=_list_nested_since(context, body.name, description),
     )
     # Nodes publish the access log by themselves, which must not prevent a correction.
     if _has_resident_field(description) and not value.is_access_log:
         mark_in_use(context)
     _put_version(context, value)
+
+
+def _list_nested_since(
+    context: Context, dataset_name: str, description: Description
+) -> tuple[tuple[str, int], ...]:
+    current = get_dataset(context.state, context.department, dataset_name)
+    heights: dict[str, int] = {}
+    if current is not None:
+        heights = {name: context.height for name, _ in current.fields}
+        heights.update(current.nested_since)
+    return tuple((name, heights.get(name, 0)) for name in description.nested_fields)
 
 
 def _put_version(context: Context, dataset: Dataset) -> None:

@@ -821,6 +821,19 @@ def needs_consent(view: View, request: GrantRequest, dataset: Dataset) -> bool:
     return dataset.subject_field is not None and is_consent(view, request.legal_basis)
 
 
+def list_scalar_fields(view: View, grant: Grant, dataset: Dataset) -> tuple[str, ...]:
+    """Return the granted fields in which the provider must not release a list or an object.
+
+    Those can describe persons who have not consented. A consent grant therefore releases them only
+    if every approver was warned, because the field was declared nested before the first request.
+    """
+    if not needs_consent(view, grant.request, dataset):
+        return ()
+    declared = {name for name, height in dataset.nested_since if height < grant.requested.height}
+    exempt = declared.union(dataset.subject_fields)
+    return tuple(name for name in grant.request.fields if name not in exempt)
+
+
 def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Refusal | None:
     """Return a refusal if the terms rely on consent, but would allow a way around it.
 

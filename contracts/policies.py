@@ -4,8 +4,8 @@ A policy is a Cedar document on the ledger, at most one per dataset. Contracts t
 current but do not evaluate it. The provider's node evaluates each request and signs
 `grant.permit` or `grant.forbid`. These records cite the document, the engine and the
 determining policies, so anyone with the ledger can reproduce the decision. A steward handles the
-requests that no policy decides, and those that follow a revocation or a suspension
-(`contracts.policy_pauses`).
+requests that no policy decides, those that follow a revocation or a suspension
+(`contracts.policy_pauses`), and those for nested fields under consent.
 """
 
 from hashlib import sha256
@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from contracts.catalogue import get_dataset
 from contracts.grant_lifecycle import approve, refuse
-from contracts.grants import GrantApprove, GrantReply, Reason, get_grant
+from contracts.grants import Grant, GrantApprove, GrantReply, Reason, get_grant, needs_consent
 from contracts.policy_pauses import needs_steward
 from contracts.refusals import Refusal
 from contracts.state import Context, View, policy_key
@@ -126,6 +126,15 @@ def withdraw(context: Context, body: PolicyWithdraw) -> Refusal | None:
     return None
 
 
+def has_nested_data_under_consent(view: View, grant: Grant) -> bool:
+    """Return True if a steward must judge whether the request covers persons without consent."""
+    request = grant.latest_request
+    dataset = get_dataset(view, request.provider, request.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    has_nested_field = any(name in request.fields for name in dataset.nested_fields)
+    return has_nested_field and needs_consent(view, request, dataset)
+
+
 def permit(context: Context, body: GrantPermit) -> Refusal | None:
     """Approve a pending version under the provider's policy."""
     refusal = _check_citation(context, body.grant_id, body.citation)
@@ -135,6 +144,8 @@ def permit(context: Context, body: GrantPermit) -> Refusal | None:
     assert grant is not None, "checked with the citation"
     if grant.pending is not None and needs_steward(context.state, grant):
         return Refusal("steward-required", f"{grant.consumer} on {grant.request.dataset_name}")
+    if has_nested_data_under_consent(context.state, grant):
+        return Refusal("steward-required", "the request relies on consent and has a nested field")
     return approve(context, GrantApprove(body.grant_id, body.version))
 
 

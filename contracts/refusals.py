@@ -341,7 +341,7 @@ REFUSALS: dict[str, ErrorCode] = {
     ),
     "steward-required": Denied(
         "A policy cannot approve the request, because a grant of this consumer on the dataset was "
-        "revoked or suspended.",
+        "revoked or suspended, or because it relies on consent and has a nested field.",
         "No action is needed: a steward will decide the request.",
     ),
     "not-the-suspender": Denied(

@@ -27,6 +27,7 @@ LABELS = {
     "subject_field": N_("Person identified by"),
     "subject_kinds": N_("Identifiers"),
     "change_field": N_("Change column"),
+    "nested_fields": N_("Nested data"),
     "field_names": N_("All fields"),
     "fields": N_("Field"),
     "protocol": N_("Protocol"),
@@ -91,5 +92,8 @@ def list_dataset_rows(
 
     if published is None:
         return compare(_, describe(offer), {})
+    # The node keeps the nested fields that a new version omits.
+    nested_fields = {*offer.get("nested_fields", ()), *published.get("nested_fields", ())}
+    offer = {**offer, "nested_fields": sorted(nested_fields)}
     rows = compare(_, describe(offer), {_("Until now"): describe(published)})
     return [row for row in rows if row.changes]

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from common.i18n import N_, Language
+from common.terms.grant_warnings import list_warnings
 from common.terms.rows import Row, Value, compare
 from contracts.grants import Coverage, GrantRequest, classify_coverage
 from contracts.row_filters import format_row_filter
@@ -32,6 +33,7 @@ class GrantDescriber:
         is_external: Whether the provider's own gateway carries out the exchanges.
         hides_filter_values: Whether to name only the row filter's fields. Values can name people.
         margin_ms: How long disclosure waits after the end of a deferral.
+        nested_fields: The dataset's fields that contain lists or objects.
     """
 
     language: Language
@@ -43,6 +45,7 @@ class GrantDescriber:
     is_external: bool = False
     hides_filter_values: bool = False
     margin_ms: int = 0
+    nested_fields: tuple[str, ...] = ()
     vocabulary: Terms = DEFAULT_TERMS
     department_title: Callable[[str], str] = str
     dataset_title: str = ""
@@ -55,11 +58,12 @@ class GrantDescriber:
         current: GrantRequest | None = None,
         requested: GrantRequest | None = None,
     ) -> list[Row]:
-        """Return all terms, with their differences from the current and the requested ones."""
+        """Return any warnings, then all terms with their differences from the other versions."""
         _ = self.language
         others = {_("Until now"): current, _("Originally requested"): requested}
         baselines = {caption: self._describe(each) for caption, each in others.items() if each}
-        return compare(_, self._describe(terms), baselines)
+        warnings = list_warnings(_, terms, self.nested_fields)
+        return warnings + compare(_, self._describe(terms), baselines)
 
     def _describe(self, terms: GrantRequest) -> dict[str, Value]:
         _, is_service = self.language, "call" in terms.modes

@@ -29,6 +29,7 @@ class Row(NamedTuple):
     label: str
     text: str
     changes: tuple[str, ...] = ()
+    is_warning: bool = False
 
 
 def compare(

@@ -7,7 +7,12 @@ from typing import NamedTuple
 from contracts.catalogue import QueryRefused, SourceField
 from node.gateway.drafting.datasets import read_sample
 from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.nested_values import is_nested
 
+_NESTED_ADVICE = (
+    "it is served as JSON text, and is declared in nested_fields. Persons inside it get no entry "
+    "in their access logs, so publish a list of persons as a table of its own"
+)
 _SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
 
 
@@ -18,11 +23,13 @@ class SourceCheck(NamedTuple):
         errors: Publishing could certify wrong answers, so the API refuses it.
         warnings: Other mismatches. The commands and the console stop at these too.
         suggestions: No reason to stop.
+        nested_fields: The fields of a table about people whose sample has a list or an object.
     """
 
     errors: Sequence[str] = ()
     warnings: Sequence[str] = ()
     suggestions: Sequence[str] = ()
+    nested_fields: Sequence[str] = ()
 
 
 def examine_source(
@@ -50,9 +57,11 @@ def examine_source(
     except _SOURCE_ERRORS as error:
         outage = f"the source could not be checked ({error}); try again when the node can read it"
         return SourceCheck(errors=[outage if isinstance(error, SourceUnavailable) else str(error)])
-    return SourceCheck(
-        errors, warnings, [] if mismatches else list(_iter_suggestions(source, fields))
-    )
+    nested_fields = _find_nested_fields(source, fields)
+    suggestions = [f"{name}: {_NESTED_ADVICE}" for name in nested_fields]
+    if not mismatches:
+        suggestions += _iter_suggestions(source, fields)
+    return SourceCheck(errors, warnings, suggestions, nested_fields=nested_fields)
 
 
 def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:
@@ -64,19 +73,23 @@ def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator
             yield f"the node can read {path} only while another program has it open. {WAL_REMEDY}"
     subjects = [field for field in fields if field.is_subject]
     try:
-        rows = read_sample(source, fields) if subjects else []
-        for field, values in zip(fields, zip(*rows, strict=True), strict=False):
-            if any(map(_is_json_structure, values)):
-                yield (
-                    f"{field.name}: it is served as JSON text. Persons inside it get no entry in "
-                    "their access logs, so publish a list of persons as a table of its own"
-                )
         for field in subjects:
             if remedy := source.suggest_index(field):
                 yield f"{field.name}: lookups use no index. {remedy}"
     except _SOURCE_ERRORS:
-        yield "lists and indexes could not be checked; `concordat-node doctor` checks indexes"
+        yield "indexes could not be checked; `concordat-node doctor` checks them"
 
 
-def _is_json_structure(value: object) -> bool:
-    return isinstance(value, str) and value[:1] + value[-1:] in ("[]", "{}")
+def _find_nested_fields(source: Source, fields: Sequence[SourceField]) -> list[str]:
+    texts = [field for field in fields if field.type == "text"]
+    if not any(field.is_subject for field in texts):
+        return []
+    try:
+        rows = read_sample(source, texts, fields)
+    except _SOURCE_ERRORS:
+        return []  # safe, because no consent grant releases an undeclared list
+    return [
+        field.name
+        for index, field in enumerate(texts)
+        if not field.is_subject and any(is_nested(row[index]) for row in rows)
+    ]

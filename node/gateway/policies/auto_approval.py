@@ -24,7 +24,14 @@ from common.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
-from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference, get_policy
+from contracts.policies import (
+    GrantForbid,
+    GrantPermit,
+    PolicyPublish,
+    PolicyReference,
+    get_policy,
+    has_nested_data_under_consent,
+)
 from contracts.policy_pauses import needs_steward
 from contracts.state import View, consumer_grants_list, grants_list, policy_key
 from ledger import store_keys
@@ -236,7 +243,9 @@ class AutoApprover:
             grant,
             dataset,
             active_policy.document,
-            needs_steward(view, grant) or self._stacks_limits(view, grant),
+            needs_steward(view, grant)
+            or has_nested_data_under_consent(view, grant)
+            or self._stacks_limits(view, grant),
         )
 
     def _stacks_limits(self, view: View, grant: Grant) -> bool:

@@ -110,6 +110,19 @@ async def _examine_source(
     return await sources.run_in_thread(examine_source, source, fields, published)
 
 
+def _declare_nested_fields(
+    department: DepartmentContext,
+    offer: DatasetBody,
+    description: catalogue.Description,
+    check: SourceCheck,
+) -> catalogue.Description:
+    """Add the nested fields that the steward, the sample or the published version names."""
+    names = {*offer.nested_fields, *check.nested_fields}
+    if current := catalogue.get_dataset(department.node.view(), department.name, offer.name):
+        names.update(description.fields_by_name.keys() & current.nested_fields)
+    return msgspec.structs.replace(description, nested_fields=tuple(sorted(names)))
+
+
 async def _service_warnings(
     department: DepartmentContext, name: str, service: Service
 ) -> list[str]:
@@ -193,10 +206,13 @@ async def _write_dataset(
     is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
     if check.errors and not (skip_source_check or options.dry_run or is_retry):
         raise Problem("source-check-failed", ". ".join(check.errors))
+    description = _declare_nested_fields(department, offer, description, check)
     result = await write(
         department, token, options, kind=kind, body=body, document=encode(description)
     )
     warnings = [*check.errors, *check.warnings]
     if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
-        return PublishDryRunResult(**result.model_dump(), warnings=warnings)
-    return PublishResult(**result.model_dump(), warnings=[*warnings, *check.suggestions])
+        return PublishDryRunResult(**result.model_dump(exclude={"warnings"}), warnings=warnings)
+    return PublishResult(
+        **result.model_dump(exclude={"warnings"}), warnings=[*warnings, *check.suggestions]
+    )

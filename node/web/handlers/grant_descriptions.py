@@ -137,6 +137,7 @@ def list_grant_terms(
         subject_field=dataset.subject_field,
         local_fields=list_local_fields(dataset),
         is_external=dataset.offer.delivery == "external",
+        nested_fields=dataset.nested_fields,
         margin_ms=grant.margin_ms,
         vocabulary=get_current_terms(view),
         department_title=partial(get_department_title, view, language=language),

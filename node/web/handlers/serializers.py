@@ -23,6 +23,7 @@ from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import get_grant_dataset, is_in_my_data
+from node.web.handlers.grant_warnings import list_terms_warnings
 from node.web.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
@@ -105,6 +106,8 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         coverage=grant.coverage,
         subject_field=dataset.subject_field,
         local_fields=list_local_fields(dataset),
+        nested_fields=list(dataset.nested_fields),
+        warnings=list_terms_warnings(view, request),
         original_request=to_jsonable(grant.original_request),
         co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,
@@ -162,6 +165,7 @@ def _pending_view(
         request=to_jsonable(grant.latest_request),
         allowed=to_jsonable(pending.allowed),
         coverage=derive_coverage(get_grant_dataset(view, grant), terms.fields),
+        warnings=list_terms_warnings(view, terms),
         stage=pending.stage,
         sharing=pending.sharing,
         deciders=list(get_approvers(view, grant)),

@@ -22,6 +22,7 @@ from node.replication.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_warnings import list_record_warnings
 from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import check_action
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
@@ -208,6 +209,7 @@ async def _submit(
             height=outcome.height,
             leaf_index=outcome.leaf_index,
             certified=department.node.events.certified_height >= outcome.height,
+            warnings=list_record_warnings(department.node.view(), record),
         )
     if isinstance(outcome, OutcomeUnknown):
         raise Problem(
@@ -268,7 +270,9 @@ def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResul
     """Check whether the next block would accept the record."""
     refusal = department.node.replica.find_record_refusal(record)
     if refusal is None:
-        return DryRunResult(allowed=True)
+        return DryRunResult(
+            allowed=True, warnings=list_record_warnings(department.node.view(), record)
+        )
     return DryRunResult(
         allowed=False,
         code=refusal.code,

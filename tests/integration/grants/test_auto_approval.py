@@ -11,9 +11,10 @@ from support import node_pair
 from support.console_client import console_session
 from support.ledger_checks import replay_decisions
 
-from contracts.grants import Grant, GrantAmend, GrantApprove, GrantDecision, GrantRequest, get_grant
+from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantRequest, get_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
+from integration.grants.helpers import wait_for_decision
 from node.admin.dev import YEAR_MS, _submit
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.policies import auto_approval
@@ -30,15 +31,6 @@ when { context.rows_max > 0 && context.rows_max <= 10 };
 @id("never-onward")
 forbid(principal, action, resource) when { context.onward };
 """
-
-
-async def wait_for_decision(department: DepartmentContext, grant_id: bytes) -> Grant:
-    """Wait until the grant has no pending decision, and return it."""
-    async for _ in department.node.events.heights(-1, certified=True):
-        known = get_grant(department.node.view(), grant_id)
-        if known is not None and known.pending is None:
-            return known
-    raise AssertionError("the node stopped")
 
 
 def run(

@@ -1,15 +1,10 @@
 """An approver sees every term that she signs, and no promise that the consortium cannot keep."""
 
-import re
-from html import unescape
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
-from click.testing import CliRunner
 from msgspec.structs import replace
-from support.api_caller import Caller
-from support.console_client import ConsoleClient, console_session, is_confirmation
+from support.console_client import console_session
 from support.grant_variants import (
     AMENDABLE_PATHS,
     DESCRIPTION,
@@ -22,11 +17,10 @@ from support.grants import grant_seen_by
 from support.node_pair import Pair, catch_up, run
 from support.subject_portal import enable_portal, get_portal_grant
 
-from cli.main import main
 from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantReply, GrantRequest
+from integration.grants.helpers import extract_terms, read_everywhere, run_grant_show
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -37,37 +31,6 @@ async def publish_and_build_request(pair: Pair) -> GrantRequest:
             offer = replace(OFFER, name=name)
             await _submit(department, "dataset.publish", offer, name, document=encode(DESCRIPTION))
     return replace(build_full_request(pair.consumer.node.ledger_clock.now_ms()), dataset="tenants")
-
-
-def extract_terms(page: str) -> str:
-    [terms] = re.findall('<dl class="facts terms">(.*?)</dl>', page, re.DOTALL)
-    return " ".join(unescape(re.sub("<[^>]+>", " ", terms)).split())
-
-
-async def run_grant_show(department: DepartmentContext, grant_id: bytes) -> str:
-    details = await Caller(department, "steward").get(f"/v1/grants/{grant_id.hex()}")
-    with patch("cli.grant.connect") as connect:
-        connect().get.return_value = details
-        result = CliRunner().invoke(main, ["grant", "show", grant_id.hex()], catch_exceptions=False)
-    return " ".join(result.output.split())
-
-
-async def read_everywhere(
-    provider: DepartmentContext, visit: ConsoleClient, grant_id: bytes
-) -> list[str]:
-    """Return a pending version's terms on its page, its confirmation and the command line."""
-    await provider.node.read_barrier(timeout_s=10.0)
-    grant, url = grant_seen_by(provider, grant_id), f"/console/requests/{grant_id.hex()}"
-    confirmation = await visit(
-        url,
-        stop_at_confirmation=True,
-        decision="approve",
-        version=str(grant.versions),
-        field=list(grant.latest_request.fields),
-    )
-    assert is_confirmation(confirmation)
-    pages = ((await visit(url)).text, confirmation.text)
-    return [*map(extract_terms, pages), await run_grant_show(provider, grant_id)]
 
 
 def test_amendment_of_any_field_is_shown_beside_old_value(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from common.terms.datasets import list_dataset_rows
 from common.terms.grants import GrantDescriber
 from common.terms.rows import Row
 from contracts.catalogue import DatasetOffer, Description
-from contracts.row_filters import RowCondition
+from contracts.row_filters import RowCondition, parse_row_condition
 from node.web.console.i18n import Translator
 
 ENGLISH = Language("en")
@@ -155,3 +155,23 @@ def test_filter_values_can_be_hidden_without_hiding_the_change() -> None:
 def test_title_never_replaces_the_signed_name_of_a_field() -> None:
     name = build_full_request(0).row_filter[0].field
     assert f"Bin day ({name})" in describe_filter("Ada", field_titles={name: "Bin day"})
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_warned"),
+    [
+        ("protected=false", True),
+        ("protected in (false, true)", True),
+        ("protected<=false", True),
+        ("protected<true", True),
+        ("protected in (false, null)", False),
+        ("protected=null", False),
+        ("protected=true", False),
+        ("protected>false", False),
+    ],
+)
+def test_false_without_null_has_a_warning(condition: str, is_warned: bool) -> None:
+    terms = replace(REQUEST, row_filter=(parse_row_condition(condition),))
+    for tag in LOCALES:
+        rows = GrantDescriber(language=Language(tag), consumer="housing").list_rows(terms)
+        assert ("protected in (false, null)" in rows[0].text) == is_warned

@@ -14,7 +14,8 @@ from node.gateway.exchange.provider.adapter import Adapter
 from node.gateway.exchange.provider.row_filter import stream_filtered
 from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from node.gateway.exchange.spool import SpooledResult, encode_chunks
-from node.gateway.sources.base import RowLimiter, Source
+from node.gateway.sources.base import RowLimiter, Source, SourceDataError
+from node.gateway.sources.nested_values import is_nested
 from node.system import tracing
 
 SHORT_QUERY_SUBJECTS_MAX = 16
@@ -30,6 +31,7 @@ class QueryAdapter(Adapter):
     Args:
         row_filter: The conditions of the grant, which apply in addition to the query.
         accessed: The result of `contracts.access_modes.accessed_fields`.
+        scalar_fields: The result of `contracts.grants.list_scalar_fields`.
     """
 
     def __init__(
@@ -41,12 +43,14 @@ class QueryAdapter(Adapter):
         row_filter: tuple[Condition, ...],
         accessed: Mapping[str, frozenset[str]],
         limits: LimitsSection,
+        scalar_fields: Sequence[str] = (),
     ) -> None:
         mode = classify_query(query)
         timeout_s = self._get_timeout_s(limits)
         super().__init__(source, media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
         self._field_names = tuple(field.name for field in fields)
         self._query = query
+        self._scalar_fields = scalar_fields
         self._row_filter = row_filter
         self._filtered_query = replace(query, conditions=row_filter + query.conditions)
         self._limits = limits
@@ -104,9 +108,22 @@ class QueryAdapter(Adapter):
             timeout_s=self.timeout_s,
         )
 
+    def _check_scalar_fields(self, row: Row) -> Row:
+        for name, value in zip(self._field_names, row, strict=False):
+            if is_nested(value) and name in self._scalar_fields:
+                detail = (
+                    f"{name} contains a list or an object, of which the approvers of this consent "
+                    "grant were not told; omit the field, or request a new grant once the provider "
+                    "has added it to the dataset's nested_fields"
+                )
+                raise SourceDataError(detail, public_detail=detail)
+        return row
+
     def _write_chunks(self, rows: Iterable[Row], result: SpooledResult) -> None:
         """Spool the requested fields, with which each row starts, and finish the result."""
         names = self._field_names
+        if self._scalar_fields:
+            rows = map(self._check_scalar_fields, rows)
         for chunk in encode_chunks(names, (row[: len(names)] for row in rows)):
             if len(chunk) > CHUNK_BYTES_MAX:
                 raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")

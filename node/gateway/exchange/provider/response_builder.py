@@ -43,7 +43,7 @@ from contracts.exchanges import (
     response_commitment,
     subject_blinding,
 )
-from contracts.grants import Grant, needs_consent
+from contracts.grants import Grant, list_scalar_fields, needs_consent
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.periods import period_of
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
@@ -345,6 +345,7 @@ class ResponseBuilder:
             row_filter=row_filter,
             accessed=accessed_fields(dataset, grant.request, request.fields, query),
             limits=self._limits,
+            scalar_fields=list_scalar_fields(self._node.executed_view(), grant, dataset),
         )
 
     async def create_job(self, authorized: AuthorizedRequest, adapter: Adapter) -> ReadJob:

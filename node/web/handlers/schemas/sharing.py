@@ -211,6 +211,8 @@ class DatasetBody(RequestModel):
             no default, and a kind cannot be changed later.
         change_field: A date, timestamp or integer field that increases whenever a row is inserted
             or updated. Exports compare it with `since`. Once declared, it cannot be changed.
+        nested_fields: The fields of a table about people that contain lists or objects as text.
+            The node adds those that it finds in a sample, and those of the published version.
         service: Null for a table. The `fields` of a service are its operations (type `operation`).
             Its `subject_field` only names its identifiers.
         retention_ms: How long receipts can be linked to people after the end of their retention
@@ -226,6 +228,7 @@ class DatasetBody(RequestModel):
     subject_field: FieldName | None = None
     subject_kinds: dict[FieldName, SubjectKind] = Field(default_factory=dict, max_length=256)
     change_field: FieldName | None = None
+    nested_fields: list[FieldName] = Field(default_factory=list, max_length=256)
     service: ServiceInterface | None = None
     classification: Literal["public", "internal", "personal", "sensitive"]
     sharing: Literal["open", "conditional", "closed"]
@@ -472,7 +475,7 @@ class WriteResult(BaseModel):
 
     Attributes:
         certified: Whether enough voters have signed its block.
-        warnings: Possible mistakes in a proposal. Absent if there are none.
+        warnings: Possible mistakes in a proposal or in the terms of a grant. Absent if none.
     """
 
     record_id: Hex32
@@ -557,6 +560,7 @@ class PendingView(BaseModel):
     Attributes:
         allowed: The part of the request that all approvals so far allow. Null means all of it.
         coverage: How far residents' access logs would cover the exchanges under that part.
+        warnings: Effects of these terms that are easily overlooked. Show them to the approver.
         due_ms: The approvers' deadline. Null while they are waiting for the consumer.
     """
 
@@ -564,6 +568,7 @@ class PendingView(BaseModel):
     request: dict[str, Any]
     allowed: dict[str, Any] | None
     coverage: Coverage | None
+    warnings: list[str]
     stage: str
     sharing: str
     deciders: list[str]
@@ -646,6 +651,8 @@ class GrantView(BaseModel):
         subject_field: The dataset's primary subject field.
         local_fields: The dataset's fields that are kept under local numbers. The coverage is full
             if neither `subject_field` nor a granted field is among them, and none if all are.
+        nested_fields: The dataset's fields that contain lists or objects, granted or not.
+        warnings: Effects of the current terms that are easily overlooked.
         original_request: The consumer's request if only part of it was approved, otherwise null.
         allows_exchange: Whether the ledger allows an exchange now. Only the provider's node knows
             whether a limit on rows, bytes or data subjects has been reached.
@@ -683,6 +690,8 @@ class GrantView(BaseModel):
     coverage: Coverage | None
     subject_field: str | None
     local_fields: list[str]
+    nested_fields: list[str]
+    warnings: list[str]
     original_request: dict[str, Any] | None
     co_approvers: list[str]
     status: str
