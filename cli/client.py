@@ -19,6 +19,9 @@ from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import InvalidProxy, select_proxy
 from common.tokens import InvalidToken, read_token
 
+CHECK_TIMEOUT_S = 3_600.0
+"""Timeout for reading a whole file or table."""
+
 TIMEOUT_S = 60.0
 DEFAULT_URL = "http://127.0.0.1:8400"
 

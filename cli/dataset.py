@@ -8,11 +8,18 @@ from urllib.parse import quote
 
 import click
 
-from cli.client import Client, connect, load_credentials, node_options, parse_dataset_name
+from cli.client import (
+    CHECK_TIMEOUT_S,
+    Client,
+    connect,
+    load_credentials,
+    node_options,
+    parse_dataset_name,
+)
 from cli.dataset_add import OFFER_TERMS, dataset_add, print_offer
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
-from cli.file_options import check_no_password, file_options
+from cli.file_options import check_no_password, config_option, file_options
 from cli.output import (
     CommandError,
     ExitCode,
@@ -42,6 +49,7 @@ from contracts.catalogue import SourceField
             "publish",
             "change",
             "declare",
+            "list-malformed",
             "withdraw",
         ),
     },
@@ -122,6 +130,7 @@ def dataset_show(
 
 
 def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]) -> None:
+    accepted = description["accepted_malformed"]
     summary = {
         "Title": value["title"],
         "Translations": [f"{tag}: {title}" for tag, title in value["translations"].items()],
@@ -134,6 +143,7 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
         "Retention": f"{value['retention_ms'] / DAY_MS:g} days",
         "Subject field": value["subject_field"],
         "Identifiers": [f"{key}: {kind} number" for key, kind in value["subject_kinds"].items()],
+        "Malformed": f"{accepted} numbers accepted" if accepted else None,
         "Change column": value["change_field"],
         "Nested data": ", ".join(description["nested_fields"]),
         "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
@@ -350,7 +360,7 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
     """Publish a dataset from its description.
 
     OFFER is a JSON file with the body of `POST /v1/datasets`, or - for standard input. The
-    command first samples the source, and writes nothing if the source cannot be read, cannot
+    command first checks the source, and writes nothing if the source cannot be read, cannot
     provide a field, or has identifiers that lookups would miss.
 
     \b
@@ -402,6 +412,7 @@ def _write_offer(
     Returns:
         The same as `Writer.post`.
     """
+    writer.client.timeout_s = CHECK_TIMEOUT_S
     checks_source = not skip_source_check and (writer.output.is_table or not writer.dry_run)
     shows_changes = change and writer.output.is_table
     if checks_source or shows_changes:
@@ -413,10 +424,40 @@ def _write_offer(
             raise CommandError(
                 f"nothing was written: the check of the source failed:{reasons}",
                 "Correct the source or the fields in the file. After editing node.toml, run "
-                "`systemctl reload concordat`. Use --skip-source-check to publish anyway.",
+                "`systemctl reload concordat`. Unless resident numbers are malformed, "
+                "--skip-source-check publishes anyway.",
                 exit_code=ExitCode.FINDING if writer.dry_run else ExitCode.COULD_NOT_RUN,
             )
     return writer.post(path, body, change=change, skip_source_check=skip_source_check)
+
+
+@dataset.command("list-malformed")
+@click.argument("name")
+@click.argument("fields", nargs=-1, required=True)
+@node_options
+@config_option
+@output_options
+def dataset_list_malformed(
+    name: str,
+    fields: tuple[str, ...],
+    url: str,
+    token: str | None,
+    config_path: Path | None,
+    output: Output,
+) -> None:
+    """List the resident numbers that lookups miss.
+
+    Prints the malformed cells in the FIELDS of this department's dataset NAME, as they are stored.
+    Run it on the node's machine: it reads the source that node.toml names.
+
+    \b
+    concordat dataset list-malformed residents id_number
+    """
+    from cli.subject_fields import list_malformed_cells  # imports DuckDB
+
+    cells = list_malformed_cells(connect(url, token), config_path, name, fields)
+    rows = [(cell["field"], json.dumps(cell["value"])) for cell in cells]
+    output.result(cells, lambda: print_table("malformed cells", ("field", "value"), rows))
 
 
 @dataset.command("withdraw")

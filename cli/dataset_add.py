@@ -1,7 +1,7 @@
 """`concordat dataset add`: publish a file or a database's table, on the node's machine."""
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 import click
 
 from cli.client import Client, connect, node_options
-from cli.file_options import file_options, parse_location
+from cli.file_options import file_options, get_field, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
-from cli.subject_fields import SubjectQuestions, get_field
 from cli.terms import summarize_rows
 from common.click_options import add_options
 from common.click_types import translation_option
@@ -103,7 +102,15 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
     multiple=True,
     metavar="[FIELD=]KIND",
     help="What the subject field, or a further FIELD, holds: resident (the number with which "
-    "people sign in) or local (another number, such as a plate). Repeatable; cannot be changed.",
+    "people sign in), local (another number, such as a plate) or none (it only looks like the "
+    "resident number). Repeatable; cannot be changed.",
+)
+@click.option(
+    "--accept-malformed",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="COUNT",
+    help="Publish although lookups will miss up to this many malformed resident numbers.",
 )
 @offer_options
 @output_options
@@ -155,8 +162,8 @@ def dataset_add(
         else:
             settings["dataset"] = choose_new_name(source.stem)
             plan = plan_source(source, config, settings, prompter)
-        offer = _complete_offer(client, plan, terms, prompter)
-    publish_offer(client, plan, offer, prompter, output)
+        offer, answered = _complete_offer(client, plan, terms, prompter)
+    publish_offer(client, plan, offer, prompter, output, answered=answered)
 
 
 def publish_offer(
@@ -167,11 +174,13 @@ def publish_offer(
     output: Output,
     *,
     is_change: bool = False,
+    answered: Collection[str] = (),
 ) -> None:
     """Check and summarize a dataset, and publish it once the user confirms.
 
     Args:
         is_change: Whether the dataset is already published.
+        answered: The warnings of the node that the user has already answered.
     """
     config = plan.config
     method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
@@ -182,7 +191,7 @@ def publish_offer(
         print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
-    for advice in _publish(client, plan, write, prompter if is_change else None):
+    for advice in _publish(client, plan, write, prompter if is_change else None, answered):
         error_console.print(f"warning: {advice}", markup=False)
     output.result(
         {"dataset": full_name, "config": config.file, "offer": offer},
@@ -226,8 +235,10 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
 
 def _complete_offer(
     client: Client, plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
-) -> dict[str, Any]:
-    """Return the body of `POST /v1/datasets`, with fields that every row can supply."""
+) -> tuple[dict[str, Any], set[str]]:
+    """Return a body of `POST /v1/datasets` that fits every row, and `SubjectQuestions.answered`."""
+    from cli.subject_fields import SubjectQuestions  # imports DuckDB
+
     offer = dict(plan.draft.offer)
     if prompter.takes_defaults and not terms["fields"]:
         _check_no_column_is_left_out(plan)
@@ -237,9 +248,10 @@ def _complete_offer(
     offer["classification"] = ask_class("classification", terms, prompter)
     subjects = SubjectQuestions(client, plan, offer, prompter)
     subjects.declare(terms["subject_field"], terms["subject_kinds"])
-    _check_every_row(plan, fields)
+    _check_every_row(plan, subjects.list_fields())
+    subjects.check_columns(terms["accept_malformed"])
     offer["sharing"] = ask_class("sharing", terms, prompter)
-    return offer
+    return offer, subjects.answered
 
 
 def _check_no_column_is_left_out(plan: "TableSourcePlan") -> None:
@@ -283,11 +295,12 @@ def _ask_list(prompter: Prompter, question: str) -> list[str]:
     return prompter.ask(question, "", default="").replace(",", " ").split()
 
 
-def _check_every_row(plan: "TableSourcePlan", fields: dict[str, dict[str, Any]]) -> None:
+def _check_every_row(plan: "TableSourcePlan", fields: Sequence[SourceField]) -> None:
     """Read every row as a lookup would. Raises CommandError if a value does not fit its field."""
     error_console.print("checking every row")
-    if errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
-        options = " ".join(f"--type {n}=text" for n in errors if fields[n]["type"] != "text")
+    if errors := plan.find_errors(fields):
+        mistyped = [each.name for each in fields if each.name in errors and each.type != "text"]
+        options = " ".join(f"--type {name}=text" for name in mistyped)
         raise CommandError(
             "nothing was written: the source does not match the fields:"
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
@@ -311,7 +324,11 @@ def _not_published(reasons: Sequence[str]) -> CommandError:
 
 
 def _publish(
-    client: Client, plan: "SourcePlan", write: Callable[..., Any], prompter: Prompter | None
+    client: Client,
+    plan: "SourcePlan",
+    write: Callable[..., Any],
+    prompter: Prompter | None,
+    answered: Collection[str],
 ) -> list[str]:
     """Configure the source, publish, and return the node's advice, such as a missing index.
 
@@ -321,7 +338,7 @@ def _publish(
         prompter: If given, the user may accept warnings, such as that of a removed locator.
     """
     with plan.install(client):
-        warnings = _check_offer(write)
+        warnings = [each for each in _check_offer(write) if each not in answered]
         if warnings and prompter is None:
             raise _not_published(warnings)
         for warning in warnings:
@@ -329,8 +346,9 @@ def _publish(
         if warnings and prompter and not prompter.confirm("Publish anyway?", default=False):
             raise click.Abort
         try:
-            result = write(headers={"Idempotency-Key": secrets.token_hex(8)})
-            return [each for each in result["warnings"] if each not in warnings]
+            headers = {"Idempotency-Key": secrets.token_hex(8)}
+            result = write(headers=headers, skip_source_check=True)  # the dry run took its place
+            return [each for each in result["warnings"] if each not in (*warnings, *answered)]
         except CommandError as error:
             if error.code not in ("unknown-outcome", "no-response"):
                 raise

@@ -13,6 +13,7 @@ from urllib.parse import unquote, unquote_plus
 
 import click
 
+from cli.output import CommandError
 from common.click_options import add_options
 from common.click_types import ExistingFile
 
@@ -28,12 +29,20 @@ SETTINGS: dict[str, tuple[Any, str]] = {
     "totals": (click.Choice(["skip", "keep"]), "What to do with rows labelled as totals."),
     "decimal_sign": (click.Choice([".", ","]), "The decimal sign."),
     "dates": (click.Choice(["year-first", "day-first", "month-first"]), "The order in dates."),
+    "spelling": (click.STRING, "How resident numbers are written, such as '###.###.###-##'."),
     "null_values": (
         click.STRING,
         "Placeholders for null, as in 'weight=-,age=NA'; 'NA' in all fields; '' for none.",
     ),
 }
 """The type and the help text of each setting's option."""
+
+config_option = click.option(
+    "--config",
+    "config_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="The node's configuration file. The default is that of `concordat-node`.",
+)
 
 
 def check_no_password(source: str) -> None:
@@ -53,6 +62,13 @@ def parse_location(source: str) -> Path | str:
     if source.startswith("sqlite:///"):
         source = unquote(source.removeprefix("sqlite:///"))
     return source if "://" in source else Path(ExistingFile.convert(source, None, None))
+
+
+def get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
+    """Return the field that an option names. Raises CommandError if there is none."""
+    if name not in fields:
+        raise CommandError(f"there is no field {name!r}", f"Use one of: {' '.join(fields)}")
+    return fields[name]
 
 
 def to_option(setting: str) -> str:
@@ -122,12 +138,7 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of every command that writes a source: `config_path`, `name` and `yes`."""
     return add_options(
         command,
-        click.option(
-            "--config",
-            "config_path",
-            type=click.Path(path_type=Path, dir_okay=False),
-            help="The node's configuration file. The default is that of `concordat-node`.",
-        ),
+        config_option,
         click.option("--name", help="The dataset's short name. By default, the file's or table's."),
         click.option("--yes", "-y", is_flag=True, help="Accept all suggestions, and ask nothing."),
     )

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from cli.client import Client, validate_short_name
+from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
@@ -27,9 +27,6 @@ from node.system.files import write_atomically
 
 PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
 """Number of rows shown, and the length at which their cells are cut."""
-
-CHECK_TIMEOUT_S = 3_600.0
-"""Timeout for reading a whole file or table."""
 
 RELOAD_PATH = "/v1/sources/reload"
 

@@ -1,22 +1,28 @@
-"""Asks which fields of a new dataset identify persons, and by which number."""
+"""Asks which fields of a new dataset hold the resident number, and checks their columns."""
 
+import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+from typing import Any
 
 from cli.client import Client
-from cli.output import CommandError
+from cli.file_options import get_field
+from cli.file_source import PREVIEW_ROWS, TableSourcePlan, command_errors, load_node_config
+from cli.output import CommandError, error_console
 from cli.prompts import Prompter
-from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SubjectKind
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SourceField, SubjectKind
+from node.gateway.drafting import subject_checks
+from node.gateway.sources.config import load_sources
+from node.gateway.sources.number_columns import count_cells, iter_malformed_cells
 
-if TYPE_CHECKING:
-    from cli.file_source import TableSourcePlan
-
-_KINDS = ("resident", "local")
+_KINDS = ("resident", "local", "none")
 
 
 def fetch_resident_number(client: Client) -> tuple[str, tuple[str, ...]]:
     """Return the resident number's title and patterns. It has none until it is declared."""
-    number = client.get("/v1/consortium").get("resident_number")
+    number = client.get("/v1/consortium")["resident_number"]
     return (number["title"], tuple(number["patterns"])) if number else ("resident number", ())
 
 
@@ -31,22 +37,44 @@ def ask_service_kind(client: Client, prompter: Prompter) -> SubjectKind:
     return "resident" if is_resident else "local"
 
 
-def get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
-    """Return a field of an offer. Raises CommandError if there is none with this name."""
-    if name not in fields:
-        raise CommandError(f"there is no field {name!r}", f"Use one of: {' '.join(fields)}")
-    return fields[name]
+def list_malformed_cells(
+    client: Client, config_path: Path | None, dataset: str, names: Sequence[str]
+) -> list[dict[str, str]]:
+    """Return the `field` and `value` of each cell that lookups miss. Raises CommandError."""
+    config = load_node_config(config_path, client)
+    _, patterns = fetch_resident_number(client)
+    if not patterns:
+        raise CommandError("the consortium has no resident number", "There is nothing to check.")
+    with (
+        command_errors("Check the field's name and the source."),
+        closing(load_sources(config.sources, config.base, file=config.file)) as sources,
+    ):
+        source = sources.for_dataset(dataset.removeprefix(f"{config.node.department}/"))
+        if source is None:
+            remedy = f"Use one of: {' '.join(sources.datasets)}"
+            raise CommandError(f"{config.file} has no source for {dataset}", remedy)
+        fields = [SourceField(name, "text", "resident", patterns) for name in names]
+        return [
+            {"field": field.name, "value": value}
+            for field in fields
+            for value in iter_malformed_cells(source, field)
+        ]
 
 
 class SubjectQuestions:
-    """Completes a table's offer with its subject fields, from options or answers."""
+    """Completes a table's offer with its subject fields, from options or answers.
+
+    Attributes:
+        answered: The warnings in which the node will ask what the user has already answered.
+    """
 
     def __init__(
-        self, client: Client, plan: "TableSourcePlan", offer: dict[str, Any], prompter: Prompter
+        self, client: Client, plan: TableSourcePlan, offer: dict[str, Any], prompter: Prompter
     ) -> None:
         self._plan, self._offer, self._prompter = plan, offer, prompter
         self._fields = {field["name"]: field for field in offer["fields"]}
         self._title, self._patterns = fetch_resident_number(client)
+        self.answered: set[str] = set()
 
     def declare(self, subject: str | None, kind_options: Sequence[str]) -> None:
         """Set the subject fields and their kinds. Raises CommandError.
@@ -60,20 +88,73 @@ class SubjectQuestions:
         primary = self._resolve(subject) if subject else None
         kinds = dict(self._parse_kind(text, primary) for text in kind_options)
         further = [field["about"] for field in self._fields.values() if field["about"]]
-        for name in filter(None, (primary, *further)):
+        with command_errors():
+            found = subject_checks.list_lookalikes(
+                self._plan.source, self.list_fields(), self._patterns
+            )
+        lookalikes = [field.name for field in found]
+        for name in dict.fromkeys(filter(None, (primary, *further, *lookalikes))):
+            if name in lookalikes and kinds.get(name) != "resident":
+                error_console.print(f"the values of {name} fit the {self._title}", markup=False)
             if name not in kinds:
-                kinds[name] = self._ask_kind(name, "local", is_primary=name == primary)
+                otherwise = "local" if name in (primary, *further) else "none"
+                kinds[name] = self._ask_kind(name, otherwise, is_primary=name == primary)
+        self.answered.update(map(subject_checks.describe_lookalike, kinds))
+        kinds = {name: kind for name, kind in kinds.items() if kind != "none"}
         if primary is None and kinds:
             raise CommandError(
                 f"{min(kinds)} identifies somebody, but the dataset has no subject field",
                 "Pass --subject-field with the field that identifies whom a row is about.",
             )
         for name, kind in kinds.items():
-            if primary and (kinds[primary], kind) == ("local", "resident") and name not in further:
-                primary = self._choose_primary(local=primary, resident=name)
+            if primary and (kinds.get(primary), kind) == ("local", "resident"):
+                self.answered.add(subject_checks.describe_primary_choice(primary, name))
+                if name not in further:
+                    primary = self._choose_primary(local=primary, resident=name)
         for name in kinds:
             self._fields[name] |= {"type": "text", "about": None if name == primary else name}
         self._offer |= {"subject_field": primary, "subject_kinds": kinds}
+
+    def list_fields(self) -> list[SourceField]:
+        """Return the fields as they are declared so far."""
+        fields = []
+        for name, field in self._fields.items():
+            kind = self._offer["subject_kinds"].get(name)
+            patterns = self._patterns if kind == "resident" else ()
+            fields.append(SourceField(name, field["type"], kind, patterns))
+        return fields
+
+    def check_columns(self, accepted: int) -> None:
+        """Scan the resident fields, and have their malformed cells accepted. Raises CommandError.
+
+        Args:
+            accepted: The value of --accept-malformed.
+        """
+        total = sum(self._count_malformed(field) for field in self.list_fields() if field.patterns)
+        self._offer["accepted_malformed"] = total
+        if total <= accepted:
+            return
+        problem = f"lookups would not find the rows with a malformed {self._title}: {total}"
+        question = f"Lookups will not find the rows with these numbers ({total}). Accept that?"
+        if self._prompter.takes_defaults or not self._prompter.confirm(question, default=False):
+            raise CommandError(
+                f"nothing was published: {problem}",
+                "Correct them, or declare them with --spelling or --null-values. To publish now, "
+                f"pass --accept-malformed {total}; `concordat dataset list-malformed` then lists "
+                "them all.",
+            )
+
+    def _count_malformed(self, field: SourceField) -> int:
+        with command_errors():
+            counts = count_cells(self._plan.source, field)
+            if refusal := subject_checks.find_column_refusal(field, counts):
+                raise CommandError(refusal, "See --subject-kind, --spelling and --null-values.")
+            if counts.malformed:
+                cells = islice(iter_malformed_cells(self._plan.source, field), PREVIEW_ROWS)
+                examples = ", ".join(map(json.dumps, cells))
+                message = f"{field.name}: {counts.malformed} malformed, such as {examples}"
+                error_console.print(message, markup=False)
+        return counts.malformed
 
     def _resolve(self, text: str) -> str:
         return str(get_field(self._fields, self._plan.resolve_field_name(text))["name"])

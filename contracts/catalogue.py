@@ -133,6 +133,8 @@ class Description(Format, frozen=True):
         translations: Of the title.
         nested_fields: The fields of a table about people that contain lists or objects as text,
             which can describe other persons. Sorted and unique.
+        accepted_malformed: How many cells of its resident fields the steward has accepted although
+            lookups miss them. The provider's nodes raise an alarm if they count more.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
@@ -145,6 +147,7 @@ class Description(Format, frozen=True):
     translations: Translations = ()
     description_translations: TextTranslations = ()
     nested_fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)] = ()
+    accepted_malformed: Natural = 0
 
     def __post_init__(self) -> None:
         """Reject translations that are not in canonical order."""

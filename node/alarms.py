@@ -98,6 +98,12 @@ ALARMS: dict[str, Explanation] = {
         "published fields. The node keeps running and rechecks the source periodically.",
         "Fix the problem that is described. If that changes node.toml, reload the node.",
     ),
+    "malformed-numbers": Explanation(
+        "A column of resident numbers has more malformed cells than its steward has accepted, or "
+        "could not be checked. Lookups do not find these persons.",
+        "Correct the cells, then reload the node to check them again. A steward can instead "
+        "accept their count by editing the dataset.",
+    ),
     "usage-index-mismatch": Explanation(
         "This node recounted another department's usage index and got a different result. Both "
         "results are on the ledger.",

@@ -26,6 +26,7 @@ LABELS = {
     "retention_ms": N_("Retention"),
     "subject_field": N_("Person identified by"),
     "subject_kinds": N_("Identifiers"),
+    "accepted_malformed": N_("Malformed numbers accepted"),
     "change_field": N_("Change column"),
     "nested_fields": N_("Nested data"),
     "field_names": N_("All fields"),
@@ -88,6 +89,7 @@ def list_dataset_rows(
         members |= {name: sorted(set(body.get(name, ()))) for name in _SETS}
         members["field_names"] = [field["name"] for field in body["fields"]]  # shows their order
         members["subject_kinds"] = sorted(body.get("subject_kinds", {}).items())
+        members["accepted_malformed"] = body.get("accepted_malformed") or None
         return JsonDescriber(_, LABELS, formats).describe(members)
 
     if published is None:

@@ -2,7 +2,7 @@
 
 The source must be reachable, and a sample of its rows must match the published fields.
 `concordat-node doctor` runs the same check. A running node raises an alarm for a failing source but
-does not exit, because consensus needs its vote.
+does not exit, because consensus needs its vote. It also counts malformed resident numbers.
 """
 
 import asyncio
@@ -17,7 +17,9 @@ from contracts.state import View
 from node.alarms import Alarm
 from node.errors import ConfigInvalid, NodeError
 from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.number_columns import count_cells, find_malformed_error
 from node.system.periodic import run_periodically
+from node.system.threads import run_in_daemon_thread
 from node.web.handlers.context import DepartmentContext
 
 POLL_INTERVAL_S = 10.0
@@ -31,6 +33,9 @@ BACKOFF_MAX_S = 600.0
 
 PROBE_INTERVAL_S = 60.0
 """Interval between connection probes of a healthy source, whose password may have changed."""
+
+SCAN_INTERVAL_S, SCAN_RETRY_S = 86_400.0, 3_600.0
+"""Interval between scans of an unchanged source's resident fields, and after a scan has failed."""
 
 _PROBE_REMEDY = (
     "The dataset is not served until the API finds its test records. After changing node.toml, run "
@@ -100,12 +105,20 @@ class _CheckResult(NamedTuple):
     next_check_s: float
 
 
+class _Scan(NamedTuple):
+    """On what the last scan of a source depended, and when the next is due on the loop's clock."""
+
+    inputs: object
+    next_scan_s: float
+
+
 class SourceMonitor:
     """Checks a department's sources in the background and raises alarms for those that fail."""
 
     def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._results: dict[str, _CheckResult] = {}
+        self._scans: dict[str, _Scan] = {}
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -114,7 +127,49 @@ class SourceMonitor:
         A source is checked in full whenever it, its file or its dataset changes, and again with
         exponential backoff while it fails. A healthy source is only connected to.
         """
-        await run_periodically(self.check_due_sources, interval_s=POLL_INTERVAL_S)
+        async with asyncio.TaskGroup() as group:  # A scan of minutes must not hide an outage.
+            for step in (self.check_due_sources, self.scan_due_sources):
+                group.create_task(run_periodically(step, interval_s=POLL_INTERVAL_S))
+
+    async def scan_due_sources(self) -> None:
+        """Count the malformed resident numbers of healthy sources, daily and after a change."""
+        node, qualify = self._department.node, self._department.qualified_name
+        for name in set(self._scans) - set(self._results):
+            del self._scans[name]
+            node.alarms.clear("malformed-numbers", about=qualify(name))
+        for name in list(self._results):
+            try:
+                await self._scan_if_due(name)
+            except Exception:  # as in `check_due_sources`
+                log.exception("could not scan a source", dataset=name)
+
+    async def _scan_if_due(self, name: str) -> None:
+        node, qualified_name = self._department.node, self._department.qualified_name(name)
+        result = self._results.get(name)
+        dataset = catalogue.get_dataset(node.view(), self._department.name, name)
+        if result is None or not result.is_healthy or dataset is None:
+            return
+        now_s = asyncio.get_running_loop().time()
+        inputs, last = (result.inputs, dataset.version), self._scans.get(name)
+        if last is not None and last.inputs == inputs and now_s < last.next_scan_s:
+            return
+        self._scans[name] = _Scan(inputs, now_s + SCAN_RETRY_S)
+        source, _, fields = result.inputs
+        accepted = node.view().read_description(dataset).accepted_malformed
+        try:
+            counts = {
+                field.name: await run_in_daemon_thread(count_cells, source, field)
+                for field in fields
+                if field.patterns
+            }
+            problem = find_malformed_error(name, counts, accepted)
+            self._scans[name] = _Scan(inputs, now_s + SCAN_INTERVAL_S)
+        except (SourceUnavailable, SourceDataError) as error:
+            problem = f"the resident numbers of {name} could not be checked: {error}"
+        if problem is None:
+            node.alarms.clear("malformed-numbers", about=qualified_name)
+        else:
+            node.alarms.activate(Alarm("malformed-numbers", problem), about=qualified_name)
 
     async def check_due_sources(self, *, retry: bool = False) -> None:
         """Check the sources that are new, changed or due, and with `retry` all failing ones."""

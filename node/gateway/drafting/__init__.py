@@ -14,6 +14,7 @@ Code that serves data never imports this package, as the import layers enforce.
 | infer types and notations                         | `field_types`   |
 | draft a dataset from a source's columns           | `datasets`      |
 | compare a source with a dataset before publishing | `source_checks` |
+| compare columns with the resident number          | `subject_checks`|
 | propose a service from its OpenAPI or WSDL file   | `services`      |
 | read those files                                  | `openapi`,      |
 |                                                   | `json_schemas`, |

@@ -10,6 +10,7 @@ before releasing it.
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
 | read and look up identifiers                      | `subject_fields`                        |
+| count the resident numbers that lookups miss      | `number_columns`                        |
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `drivers`, `sql_errors`          |
 | their types and character sets                    | `sql_columns`, `charsets`               |

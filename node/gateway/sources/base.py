@@ -45,6 +45,9 @@ CONCURRENCY_MAX = 256
 PROBE_TIMEOUT_S = 5.0
 """Timeout for probing or sampling a source, in seconds."""
 
+SCAN_TIMEOUT_S = 600.0
+"""Timeout of a statement that reads a whole column, in seconds."""
+
 SAMPLE_ROWS = 1_001
 """Number of rows sampled to validate a source."""
 
@@ -185,6 +188,19 @@ class Column:
     native: str
     is_key: bool = False
     is_declared: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnScan:
+    """The result of `Source.scan_column`.
+
+    Attributes:
+        skipped: The number of cells that were only counted, because they have one of the shapes.
+        cells: All other cells. Nulls may be left out.
+    """
+
+    skipped: int
+    cells: Iterable[object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,6 +405,20 @@ class Source(ABC):
     def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:
         """Return the queries that the node's checks may run, each for at most `rows` rows."""
         return [Query(limit=rows, published=tuple(fields))]
+
+    def scan_column(
+        self, field: SourceField, shapes: Sequence[str] = (), *, limit: int | None = None
+    ) -> AbstractContextManager[ColumnScan]:
+        """Provide a field's cells as they are stored. Raises the same errors as `read`.
+
+        Only databases and files can be scanned. The default provides no cells.
+
+        Args:
+            shapes: Cells that match one of these as a whole may be skipped. Each is a sequence of
+                classes, such as `[0-9][0-9X]`, and so both a regular expression and a glob.
+            limit: The most cells to provide.
+        """
+        return nullcontext(ColumnScan(0, ()))
 
     def find_untested_fields(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Return a warning for each field whose settings could be wrong although `sample` passes.

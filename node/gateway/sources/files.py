@@ -31,7 +31,9 @@ from node.gateway.sources import csv_files
 from node.gateway.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
+    SCAN_TIMEOUT_S,
     Column,
+    ColumnScan,
     FieldMismatch,
     Notations,
     Row,
@@ -56,6 +58,7 @@ from node.gateway.sources.file_tables import (
     FileTable,
     InvalidFile,
     create_database,
+    quote_literal,
 )
 from node.gateway.sources.json_documents import parse_location
 from node.gateway.sources.json_files import load_json
@@ -215,6 +218,23 @@ class FileSource(Source):
             columns = f"c{index}::VARCHAR AS value, {is_typed} AS is_typed, number"
             cells = f"FROM {file.table.relation} SELECT {columns}"
             return cursor.execute(f"WITH cells AS ({cells}) {select}", parameters).fetchall()
+
+    @contextmanager
+    def scan_column(
+        self, field: SourceField, shapes: Sequence[str] = (), *, limit: int | None = None
+    ) -> Iterator[ColumnScan]:
+        """See `Source.scan_column`."""
+        with self._open(SCAN_TIMEOUT_S) as file, _connect(file, SCAN_TIMEOUT_S) as connection:
+            cell = _select_losslessly(field, self._find_fields(file.table, [field])[field.name])
+            has_shape, skipped = "false", 0
+            if shapes:
+                has_shape = f"regexp_full_match({cell}::VARCHAR, {quote_literal('|'.join(shapes))})"
+                count = f"FROM {file.table.relation} SELECT count(*) WHERE {has_shape}"
+                [(skipped,)] = connection.execute(count).fetchall()
+            where = f"{cell} IS NOT NULL AND NOT {has_shape}"
+            select = f"FROM {file.table.relation} SELECT {cell} WHERE {where}"
+            cursor = connection.execute(select if limit is None else f"{select} LIMIT {limit}")
+            yield ColumnScan(skipped, (row[0] for row in self._iter_rows(cursor, file.version)))
 
     def check_access(self) -> None:
         """Check that the file has a header and the configured columns."""

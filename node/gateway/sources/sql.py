@@ -35,7 +35,9 @@ from node.gateway.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
     SAMPLE_BYTES,
+    SCAN_TIMEOUT_S,
     Column,
+    ColumnScan,
     Notations,
     Row,
     Source,
@@ -239,6 +241,28 @@ class SqlSource(Source):
         table = self._table_clause(names)
         self._fetch_value(sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1))
 
+    @contextmanager
+    def scan_column(
+        self, field: SourceField, shapes: Sequence[str] = (), *, limit: int | None = None
+    ) -> Iterator[ColumnScan]:
+        """See `Source.scan_column`."""
+        table = self._get_table()
+        name = self._find_column(table, field).name
+        clause, kind = self._table_clause([name]), table.kinds[name]
+        select = sql_statements.build_select(
+            self._dialect, clause, [name], table.kinds, [], is_limited=limit is not None
+        ).where(clause.c[name].is_not(None))
+        has_shape = sql_statements.build_shape_test(self._dialect, clause.c[name], kind, shapes)
+        skipped = 0
+        if has_shape is not None:
+            count = sqlalchemy.select(sqlalchemy.func.count()).select_from(clause).where(has_shape)
+            with self._scan(table, count) as rows:
+                [(skipped,)] = rows
+            select = select.where(sqlalchemy.not_(has_shape))
+        with self._scan(table, select, limit) as rows:
+            corrected = sql_columns.correct_values(rows, self._dialect, [kind])
+            yield ColumnScan(skipped, (row[0] for row in corrected))
+
     def is_refusing_connections(self) -> bool:
         """See `Source.is_refusing_connections`."""
         return self._driver.pool.failure is not None
@@ -377,6 +401,16 @@ class SqlSource(Source):
                 rows, self._dialect, [table.kinds[name] for name in names]
             )
 
+    @contextmanager
+    def _scan(
+        self, table: Table, select: sqlalchemy.Select[Any], limit: int | None = None
+    ) -> Iterator[Iterable[Sequence[Any]]]:
+        statement = self._compile(select)
+        parameters = statement.bind([], limit)
+        bound = Select(statement.text, parameters, SCAN_TIMEOUT_S, table.is_computed)
+        with self._translate_errors(), self._driver.execute(bound) as rows:
+            yield rows
+
     def _copy(self, select: Select) -> Generator[bytes, None, None]:
         with self._translate_errors():
             yield from self._driver.copy(select)
@@ -423,13 +457,14 @@ class SqlSource(Source):
                     predicates,
                     is_limited=is_limited,
                 )
-                compiled = select.compile(self._engine)
-                positions = getattr(compiled, "positiontup", None)
-                constants = {k: v for k, v in compiled.params.items() if v is not None}
-                parameter_order = None if positions is None else tuple(positions)
-                statement = _Statement(str(compiled), constants, parameter_order)
-                self._statements[shape] = statement
+                statement = self._statements[shape] = self._compile(select)
         return statement
+
+    def _compile(self, select: sqlalchemy.Select[Any]) -> _Statement:
+        compiled = select.compile(self._engine)
+        positions = getattr(compiled, "positiontup", None)
+        constants = {k: v for k, v in compiled.params.items() if v is not None}
+        return _Statement(str(compiled), constants, None if positions is None else tuple(positions))
 
     def _table_clause(self, names: Iterable[str]) -> sqlalchemy.TableClause:
         columns: list[sqlalchemy.ColumnClause[Any]] = [

@@ -352,6 +352,30 @@ def build_select(
     return select
 
 
+def build_shape_test(dialect: str, column: Any, kind: ColumnKind, shapes: Sequence[str]) -> Any:
+    """Build a clause for the values that have one of the shapes (`Source.scan_column`).
+
+    Returns:
+        None if the database cannot test this column exactly.
+    """
+    func = sqlalchemy.func
+    if not shapes or dialect not in _SUPPORTED_DIALECTS:
+        return None
+    if dialect == "sqlite":
+        return sqlalchemy.and_(
+            func.typeof(column).bool_op("IN")(sqlalchemy.literal_column("('text', 'integer')")),
+            func.instr(column, func.char(0)) == 0,  # GLOB stops at a NUL
+            sqlalchemy.or_(*(column.bool_op("GLOB")(shape) for shape in shapes)),
+        )
+    if kind not in (*STRING_KINDS, "integer", "decimal"):
+        return None
+    if dialect == "postgresql":
+        text = sqlalchemy.cast(column, types.Text).collate("C")
+        return text.bool_op("~")(f"^(?:{'|'.join(shapes)})$")
+    # The collation would ignore case, and `$` would accept a final line break.
+    return _utf8(column).bool_op("REGEXP")(rf"(?-i)\A(?:{'|'.join(shapes)})\z")
+
+
 def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """Return an expression that selects a column without loss.
 

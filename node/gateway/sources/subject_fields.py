@@ -45,12 +45,17 @@ def read_whole_number(raw: object) -> object:
 
 def read_resident_number(number_format: NumberFormat, raw: object) -> str:
     """Return the official spelling of a cell that is not null, or else the cell as text."""
+    text = read_stored_text(number_format, raw)
+    return number_format.parse(text) or text
+
+
+def read_stored_text(number_format: NumberFormat, raw: object) -> str:
+    """Return a cell of a resident field as the text with which a lookup's spellings compare."""
     if isinstance(raw, ZeroFilled) and not number_format.is_official(raw):
         raw = int(raw)
     if not isinstance(raw, bytes):
         raw = str(read_whole_number(raw)).encode(errors="backslashreplace")  # for lone surrogates
-    text = raw.decode(errors="backslashreplace")
-    return number_format.parse(text) or text
+    return raw.decode(errors="backslashreplace")
 
 
 def expand_spellings(condition: Condition, spelling: str) -> Condition:

@@ -105,9 +105,7 @@ async def _examine_source(
         return SourceCheck(warnings=await _service_warnings(department, name, description.service))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
     patterns = get_patterns(department.node.view())
-    published = catalogue.source_fields(current, patterns) if current else ()
-    fields = catalogue.source_fields(description, patterns)
-    return await sources.run_in_thread(examine_source, source, fields, published)
+    return await sources.run_in_thread(examine_source, source, name, description, current, patterns)
 
 
 def _declare_nested_fields(
@@ -184,6 +182,7 @@ async def _write_dataset(
         ),
         subject_field=offer.subject_field,
         subject_kinds=tuple(sorted(offer.subject_kinds.items())),
+        accepted_malformed=offer.accepted_malformed,
         change_field=offer.change_field,
         service=service,
         translations=to_translations(offer.translations),
@@ -204,13 +203,14 @@ async def _write_dataset(
     if offer.delivery == "nodes":
         check = await _examine_source(department, offer.name, description)
     is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
-    if check.errors and not (skip_source_check or options.dry_run or is_retry):
-        raise Problem("source-check-failed", ". ".join(check.errors))
+    obstacles = [*check.refusals, *(() if skip_source_check else check.errors)]
+    if obstacles and not (options.dry_run or is_retry):
+        raise Problem("source-check-failed", ". ".join(obstacles))
     description = _declare_nested_fields(department, offer, description, check)
     result = await write(
         department, token, options, kind=kind, body=body, document=encode(description)
     )
-    warnings = [*check.errors, *check.warnings]
+    warnings = [*check.refusals, *check.errors, *check.warnings]
     if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
         return PublishDryRunResult(**result.model_dump(exclude={"warnings"}), warnings=warnings)
     return PublishResult(

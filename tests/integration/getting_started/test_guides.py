@@ -285,6 +285,9 @@ def publish_parking_permits(dev: DevConsortium, terminal: Terminal) -> None:
     checked = terminal.run(page_section("Check the result", guide="publishing-a-table.md"))
     [shown] = code_blocks("Check the result", "text", guide="publishing-a-table.md")
     assert_shows(shown, checked)
+    vehicles = page_section("Publish a register with its own key", guide="publishing-a-table.md")
+    assert "owner (resident number), plate (another number)" in terminal.run(vehicles)
+    terminal.run(page_section("Correct malformed numbers", guide="publishing-a-table.md"))
 
 
 def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:

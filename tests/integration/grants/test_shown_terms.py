@@ -115,6 +115,7 @@ def test_change_of_dataset_shows_old_value_beside_new_one(tmp_path: Path) -> Non
     async def scenario(pair: Pair) -> None:
         await publish_and_build_request(pair)
         form = {"title": "Residents", "subject": "id_number", "authoritative": "on"}
+        form |= {"subject_kind": "resident"}
         form |= {"classification": "personal", "sharing": "open", "skip_source_check": "on"}
         for field in DESCRIPTION.fields:
             form |= {f"type.{field.name}": field.type, f"meaning.{field.name}": field.meaning}

@@ -224,9 +224,14 @@ def test_wal_mode_needs_a_writable_directory(node: Department) -> None:
 
 
 def test_every_row_is_checked_and_an_index_suggested(node: Department) -> None:
-    rows = ", ".join(f"('SYN-{number}', '2000-01-01')" for number in range(5_000))
-    insert = f"INSERT INTO residents VALUES {rows}, ('SYN-X', 'unknown')"
+    rows = ", ".join(f"('SYN-{number:06}', '2000-01-01')" for number in range(5_000))
+    insert = f"INSERT INTO residents VALUES {rows}, ('SYN-999999', 'unknown')"
     arguments = (create_sqlite(node.folder / "large.db", insert), "--table=residents", *TERMS)
-    options = ("--name=large", "--classification=personal", "--subject-field=person")
+    options = (
+        "--name=large",
+        "--classification=personal",
+        "--subject-field=person",
+        "--subject-kind=resident",
+    )
     assert "--type date_of_birth=text" in refuse(node, *arguments, *options)
     assert "CREATE INDEX" in add(node, *arguments, *options, "--null-values=unknown")

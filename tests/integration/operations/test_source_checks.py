@@ -22,10 +22,13 @@ SCRIPTS = {
     "late": None,
     "no-table": "CREATE TABLE others (code text)",
     "unreadable": "CREATE TABLE people (code); INSERT INTO people VALUES (x'00')",
-    "nocase": "CREATE TABLE people (code text COLLATE NOCASE); INSERT INTO people VALUES ('1X')",
+    "patients": "CREATE TABLE people (code integer); INSERT INTO people VALUES (1001)",
+    "couples": "CREATE TABLE people (code, spouse); INSERT INTO people VALUES ('SYN-1', 'SYN-2')",
     "vanishing": "CREATE TABLE people (code text)",
 }
 """The SQL that creates each source's database, or None if the database is missing."""
+
+CARS = "plate,owner,colour\n17,SYN-1,red\n18,SYN-2,blue\n"
 
 
 class Registry:
@@ -41,6 +44,21 @@ class Registry:
     def run(self, command: str, body: dict[str, Any], *options: str) -> Result:
         login = {"CONCORDAT_URL": self.node.url, "CONCORDAT_TOKEN": self.node.tokens["steward"]}
         return CliRunner().invoke(dataset, [command, "-", *options], json.dumps(body), env=login)
+
+    def add(self, name: str, table: str, *options: str, answers: str = "") -> Result:
+        """Run `dataset add` on a CSV file. `answers` follow those about settings and fields."""
+        file = self.node.folder / f"{name}.csv"
+        file.write_text(table)
+        terms = ["--title=Title", "--description=", "--classification=personal", "--sharing=closed"]
+        return self.run_on_node("add", str(file), *terms, *options, answers=f"\ny\n\n\n{answers}")
+
+    def run_on_node(self, *arguments: str, answers: str = "") -> Result:
+        login = {"CONCORDAT_URL": self.node.url, "CONCORDAT_TOKEN": self.node.tokens["steward"]}
+        config = f"--config={self.node.folder / 'node.toml'}"
+        return CliRunner().invoke(dataset, [*arguments, config], answers, env=login)
+
+    def describe(self, name: str) -> Any:
+        return self.node.client("steward").get(f"/v1/datasets/registry/{name}/description")
 
     def post(self, body: dict[str, Any]) -> httpx2.Response:
         token = self.node.tokens["steward"]
@@ -85,8 +103,8 @@ def offer(name: str, **changes: Any) -> dict[str, Any]:
     [
         ("down", "could not be checked"),
         ("no-table", "no table people"),
-        ("unreadable", "type bytes"),
-        ("nocase", "ignores case"),
+        ("unreadable", "do not fit"),
+        ("patients", "declare it as local"),
     ],
 )
 def test_command_and_api_write_nothing(registry: Registry, name: str, reason: str) -> None:
@@ -100,13 +118,67 @@ def test_command_and_api_write_nothing(registry: Registry, name: str, reason: st
     assert name not in registry.list_published()
 
 
-def test_normalization_can_still_be_declared_when_the_source_is_back(registry: Registry) -> None:
-    assert registry.run("publish", offer("late")).exit_code != 0
+def test_malformed_numbers_cannot_be_skipped_but_only_accepted(registry: Registry) -> None:
+    rows = "".join(f"('SYN-{number:06}'), " for number in range(3_000))
     registry.execute(
-        "late", "CREATE TABLE people (code text); INSERT INTO people VALUES ('1x'), ('2X')"
+        "late",
+        f"CREATE TABLE people (code text); INSERT INTO people VALUES {rows}(' SYN-1'), ('?')",
     )
-    assert "normalization uppercase" in registry.run("publish", offer("late")).output
-    assert registry.run("publish", offer("late", normalization=["uppercase"])).exit_code == 0
+    refused = registry.run("publish", offer("late", accepted_malformed=1), "--skip-source-check")
+    assert refused.exit_code != 0 and "SYN-1" not in refused.output
+    assert "dataset list-malformed late code" in refused.output
+    listed = registry.run_on_node("list-malformed", "late", "code", "--format=json")
+    assert [cell["value"] for cell in json.loads(listed.stdout)] == [" SYN-1", "?"]
+    assert registry.run("publish", offer("late", accepted_malformed=2)).exit_code == 0
+
+
+def test_api_asks_about_an_undeclared_resident_number(registry: Registry) -> None:
+    body = offer("couples")
+    body["fields"].append({"name": "spouse", "type": "text", "meaning": ""})
+    assert "spouse: does it hold the resident number?" in registry.post(body).json()["detail"]
+    assert registry.run("publish", body, "--skip-source-check").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("kinds", "question"),
+    [
+        ([], "Does plate hold the ID number?"),
+        (["local"], "Does owner hold the ID number?"),
+        (["local", "owner=resident"], "Does plate belong to the person in owner?"),
+        (["resident", "owner=none"], "do not fit the resident number"),
+        (["citizen"], "there is no kind"),
+    ],
+)
+def test_add_guesses_no_kind(registry: Registry, kinds: list[str], question: str) -> None:
+    options = [f"--subject-kind={kind}" for kind in kinds]
+    result = registry.add("unanswered", CARS, "--subject-field=plate", "--yes", *options)
+    assert result.exit_code != 0 and question in result.output
+
+
+@pytest.mark.parametrize(
+    ("answers", "primary", "kinds"),
+    [
+        ("nyy", "owner", {"owner": "resident", "plate": "local"}),
+        ("nyn", "plate", {"owner": "resident", "plate": "local"}),
+        ("nn", "plate", {"plate": "local"}),
+    ],
+)
+def test_resident_number_of_the_same_person_becomes_primary(
+    registry: Registry, answers: str, primary: str, kinds: dict[str, str]
+) -> None:
+    result = registry.add(answers, CARS, answers="\n".join(["plate", *answers, "y", ""]))
+    assert result.exit_code == 0 and "warning" not in result.output, result.output
+    described = registry.describe(answers)
+    assert (described["subject_field"], described["subject_kinds"]) == (primary, kinds)
+
+
+def test_add_counts_only_the_late_cells_that_lookups_miss(registry: Registry) -> None:
+    cells = [*(f"SYN-{n:06}" for n in range(3_000)), "syn-900001", "SYN-900002 ", "SYN 900003"]
+    table = "person,fine\n" + "".join(f"{cell},1\n" for cell in cells)
+    options = ("--subject-field=person", "--subject-kind=resident", "--yes")
+    assert "--accept-malformed 1;" in registry.add("fines", table, *options).output
+    assert registry.add("fines", table, *options, "--accept-malformed=5").exit_code == 0
+    assert registry.describe("fines")["accepted_malformed"] == 1
 
 
 def test_override_publishes_and_changes_with_a_warning(registry: Registry) -> None:
@@ -126,7 +198,9 @@ def test_retry_gets_the_first_result_although_the_source_has_failed(registry: Re
 
 def test_missing_source_stops_the_command_only_if_there_are_identifiers(registry: Registry) -> None:
     personal = registry.run("publish", offer("people"))
-    public = registry.run("publish", offer("trees", subject_field=None, classification="public"))
+    public = registry.run(
+        "publish", offer("trees", subject_field=None, subject_kinds={}, classification="public")
+    )
     assert (personal.exit_code != 0, public.exit_code) == (True, 0)
     assert all("no source" in each.output for each in (personal, public))
 

@@ -261,11 +261,12 @@ def test_service_is_added_corrected_updated_and_downloaded(
     url = ("--service-url", "http://127.0.0.1:1")
     unknown = add(first, *terms, *url, "--identifier", "nobody", "--yes")
     assert re.search("It has these names: .*who", unknown.output), unknown.output
-    counted = add(first, *terms, *url, "--name", "counted", "--yes")
+    assert "--subject-kind local" in add(first, *terms, *url, "--yes").output
+    counted = add(first, *terms, *url, "--name", "counted", "--subject-kind=resident", "--yes")
     assert counted.exit_code == 0 and "have only counts" in " ".join(counted.output.split())
     assert "person_id" in run_cli(node, "dataset", "show", "registry/counted").output
     corrections = "n\ncheck\nread\njson $.[\n\n\nn\ncheck\nread\njson $.who\n\ny\ny\n"
-    done = add(first, *terms, answers=f"{corrections}http://127.0.0.1:1\n\n\ny\n")
+    done = add(first, *terms, answers=f"{corrections}http://127.0.0.1:1\n\n\ny\ny\n")
     assert done.exit_code == 0 and "is not a valid JSONPath" in done.output, done.output
     assert download() == PERSONS
     declare = ["dataset", "declare", "kin", "--operation", "ch*", "--parameter", "who", *target]
@@ -285,8 +286,8 @@ def test_service_is_added_corrected_updated_and_downloaded(
     assert service["xroad_id"] == "a/b/c/d/e"
 
     external = ("--name", "bus", "--delivery", "external", "--service-url", "http://127.0.0.1:1")
-    assert add(first, *terms, *external, "--normalize=none", "--yes").exit_code == 0
-    assert "Normalization" not in run_cli(node, "dataset", "show", "registry/bus").output
+    assert add(first, *terms, *external, "--subject-kind=local", "--yes").exit_code == 0
+    assert "person_id: local number" in run_cli(node, "dataset", "show", "registry/bus").output
     basis = ("--purpose", "dpv:RequestedServiceProvision", "--legal-basis", "dpv:PublicInterest")
     requested = run_cli(node, "grant", "request", "registry/bus", "--field", "get_person", *basis)
     approve = ["grant", "approve", requested.stdout.split()[-1], "--version", "1", *target]

@@ -212,6 +212,9 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         if field != subject and (form.get(f"kind.{field}") or field in about.values()):
             kinds[field] = parse_kind(ctx, f"kind.{field}", field_errors)
             about[field] = field
+    accepted = str(form.get("accepted_malformed", "")).strip() or "0"
+    if not re.fullmatch("[0-9]{1,12}", accepted):
+        field_errors["accepted_malformed"] = ctx._(N_("Enter a whole number."))
     content = {
         "fields": [
             {
@@ -225,6 +228,7 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         ],
         "subject_field": subject or None,
         "subject_kinds": kinds,
+        "accepted_malformed": 0 if field_errors else int(accepted),
     }
     return parse_offer(ctx, name, dataset, content, field_errors)
 
@@ -344,6 +348,7 @@ def build_terms_context(
             "description": description.description,
             "subject_field": description.subject_field,
             "subject_kind": kinds.get(description.subject_field or ""),
+            "accepted_malformed": description.accepted_malformed,
             "change_field": description.change_field,
             "classification": dataset.offer.classification,
             "sharing": dataset.offer.sharing,
@@ -357,6 +362,7 @@ def build_terms_context(
             "description": form.get("description", ""),
             "subject_field": form.get("subject", ""),
             "subject_kind": form.get("subject_kind"),
+            "accepted_malformed": form.get("accepted_malformed", ""),
             "change_field": form.get("change_field", ""),
             "classification": form.get("classification"),
             "sharing": form.get("sharing"),

@@ -209,6 +209,8 @@ class DatasetBody(RequestModel):
         subject_kinds: The kind of each subject field, by name: `resident` if it holds the number
             with which people sign in, or `local` for any other, such as a patient number. There is
             no default, and a kind cannot be changed later.
+        accepted_malformed: How many cells of the resident fields may be malformed, so that lookups
+            miss their rows. More of them stop publication, or later raise an alarm.
         change_field: A date, timestamp or integer field that increases whenever a row is inserted
             or updated. Exports compare it with `since`. Once declared, it cannot be changed.
         nested_fields: The fields of a table about people that contain lists or objects as text.
@@ -227,6 +229,7 @@ class DatasetBody(RequestModel):
     fields: list[DatasetField] = Field(min_length=1, max_length=OPERATIONS_MAX)
     subject_field: FieldName | None = None
     subject_kinds: dict[FieldName, SubjectKind] = Field(default_factory=dict, max_length=256)
+    accepted_malformed: int = Field(0, ge=0, lt=2**53)
     change_field: FieldName | None = None
     nested_fields: list[FieldName] = Field(default_factory=list, max_length=256)
     service: ServiceInterface | None = None

@@ -196,7 +196,7 @@ class Deployment:
             build_command(
                 *("concordat", "dataset", "add-service", str(file), f"--name={SERVICE}", "--yes"),
                 *(f"--config={config}", f"--service-url={self.service.url}", "--identifier=id"),
-                *("--classification=personal", "--sharing=conditional"),
+                *("--classification=personal", "--subject-kind=local", "--sharing=conditional"),
                 *(f"--url={node.url}", f"--token={node.tokens['steward']}"),
             )
         )

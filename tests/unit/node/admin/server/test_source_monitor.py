@@ -83,3 +83,30 @@ def test_file_in_a_closed_directory_is_not_called_missing(tmp_path: Path) -> Non
         [closed] = source_monitor.find_source_errors("people", source, ())
     assert "Permission denied" in str(closed)
     assert "node's user" in closed.remedy
+
+
+def test_resident_numbers_are_counted_daily_and_when_the_file_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "people.csv"
+    source = FileSource("people", path=file, file_format="csv")
+    department = Mock(sources=SourceRegistry({"people": source}))
+    department.node.view().read_description().accepted_malformed = 1
+    fields = (SourceField("id", "text", "resident", ("[0-9]{4}",)),)
+    monkeypatch.setattr(source_monitor, "published_fields", lambda *_: fields)
+    monkeypatch.setattr("contracts.catalogue.get_dataset", Mock())
+    monitor, alarms = source_monitor.SourceMonitor(department), department.node.alarms
+
+    async def poll(hours: int) -> list[str]:
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: hours * 3_600)
+        await monitor.check_due_sources()
+        alarms.reset_mock()
+        await monitor.scan_due_sources()
+        return [name for name, *_ in alarms.method_calls]
+
+    file.write_text("id\n1001\nsecret\n")
+    assert [asyncio.run(poll(hours)) for hours in (0, 23, 25)] == [["clear"], [], ["clear"]]
+    file.write_text("id\n1001\nsecret\nsecret\n")
+    assert asyncio.run(poll(25)) == ["activate"]
+    [alarm] = alarms.activate.call_args.args
+    assert "list-malformed people id" in alarm.detail and "secret" not in alarm.detail

@@ -196,7 +196,7 @@ def test_form_preserves_input_and_co_approvers(
     ("content", "reason", "remedy"),
     [
         (None, "could not be checked", {"skip_source_check": "on"}),
-        ("code\n1x\n2X\n", "both cases", {"normalization": "uppercase"}),
+        ("code\nSYN-1\nSYN-2\nSYN 3\n", "1 in code", {"accepted_malformed": "1"}),
     ],
 )
 def test_source_is_checked_before_anything_is_written(
@@ -209,6 +209,7 @@ def test_source_is_checked_before_anything_is_written(
         file.write('\n[sources.people]\nkind = "csv"\ndataset = "people"\npath = "people.csv"\n')
     form = {"classification": "personal", "sharing": "conditional", "title": "People"}
     form |= {"field": "code", "type.code": "text", "subject": "code", "version": "0"}
+    form |= {"subject_kind": "resident"}
 
     async def scenario() -> None:
         async with (
@@ -216,9 +217,40 @@ def test_source_is_checked_before_anything_is_written(
             console_session(department, "steward") as visit,
         ):
             page = await visit("/console/publish/people", **form)
-            assert reason in page.text and 'name="skip_source_check"' in page.text
+            assert reason in page.text and f'name="{min(remedy)}"' in page.text
             assert get_dataset(department.node.view(), department.name, "people") is None
             await visit("/console/publish/people", **form | remedy)
             assert get_dataset(department.node.view(), department.name, "people") is not None
+
+    event_loop.run(scenario())
+
+
+def test_register_with_its_own_key_needs_an_answer_for_each_number(tmp_path: Path) -> None:
+    folder = bootstrap_single_node(tmp_path)
+    (folder / "cars.csv").write_text("plate,owner\n17,SYN-1\n")
+    with (folder / "node.toml").open("a") as file:
+        file.write('\n[sources.cars]\nkind = "csv"\ndataset = "cars"\npath = "cars.csv"\n')
+    form: dict[str, Any] = {"classification": "personal", "sharing": "conditional", "version": "0"}
+    form |= {"title": "Cars", "field": ["plate", "owner"], "subject": "plate"}
+    form |= {"type.plate": "integer", "type.owner": "text"}
+    steps = [
+        ({}, "Select which number identifies the person."),
+        ({"subject_kind": "local"}, "does it hold the resident number?"),
+        ({"subject_kind": "local", "kind.owner": "resident"}, "make owner the subject field"),
+    ]
+
+    async def scenario() -> None:
+        async with (
+            run_node(load_config(folder / "node.toml")) as department,
+            console_session(department, "steward") as visit,
+        ):
+            for answers, question in steps:
+                page = await visit("/console/publish/cars", **form | answers)
+                assert page.status_code == 422 and question in page.text
+            answers = {"subject": "owner", "subject_kind": "resident", "kind.plate": "local"}
+            await visit("/console/publish/cars", **form | answers)
+            page = await visit(f"/console/catalogue/{department.name}/cars")
+            assert "“owner” holds the ID number." in page.text
+            assert "“plate” holds an identifier other than the ID number." in page.text
 
     event_loop.run(scenario())

@@ -43,7 +43,8 @@ async def upload_and_publish(visit: ConsoleClient) -> str:
     assert page.status_code == 422 and re.search("It has these names: .*who", page.text)
     page = await visit(PAGE, name="persons", upload=PERSONS, identifier="ssn")
     assert "json $.parents[*].ssn" in unescape(page.text)
-    assert 'value="unpad" checked' in page.text
+    assert "identify persons by the ID number?" in page.text
+    assert all(f'value="{kind}">' in page.text for kind in ("resident", "local"))  # no default
     [file] = re.findall('name="file" value="([^"]+)"', page.text)
     page = await visit(PAGE, **FORM | {"file": file, "request.check": "json $.["})
     assert page.status_code == 422 and "is not a valid JSONPath" in page.text
