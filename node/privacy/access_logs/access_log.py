@@ -292,8 +292,8 @@ class AccessLogService:
     ) -> AccessLogResponse:
         """Return a period's proven and recent accesses. Blocking. Raises SourceUnavailable."""
 
-        def is_named(grant_id: bytes, access: bytes, tags: set[bytes]) -> bool:
-            return self._is_named(self._node.store.get, grant_id, access, identifiers, tags)
+        def is_named(access: bytes, tags: set[bytes]) -> bool:
+            return self._is_named(self._node.store.get, access, identifiers, tags)
 
         updater = self._indexer.unindexed
         finder = RecentAccessFinder(

@@ -78,7 +78,7 @@ class RecentAccessFinder:
 
     Args:
         load_tag_key: Like `AccessLogService.load_tag_key`, given a grant id and an epoch.
-        is_named: Given a grant id, an access id and her tags, returns whether the query named her.
+        is_named: Given an access id and her tags, returns whether the query named her.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class RecentAccessFinder:
         updater: AccessTableUpdater,
         identifiers: Sequence[str],
         load_tag_key: Callable[[bytes, int], VrfKey | None],
-        is_named: Callable[[bytes, bytes, set[bytes]], bool],
+        is_named: Callable[[bytes, set[bytes]], bool],
     ) -> None:
         self._node = node
         self._vault = vault
@@ -124,7 +124,7 @@ class RecentAccessFinder:
                     self._search(grant, used, get_progress(index.get, grant.grant_id, used).line)
         accesses = []
         for time_ms, grant_id, row in self._newest:
-            is_named = self._is_named(grant_id, row.access, self._tags)
+            is_named = self._is_named(row.access, self._tags)
             accesses.append(RecentAccess(grant_id, row.access, time_ms, row.terms, is_named))
         return RecentAccesses(tuple(accesses), self._is_exhaustive, self._has_more)
 
