@@ -31,9 +31,9 @@ async def replayed_write_has_the_same_response(app: Application) -> None:
 
 
 async def quoted_persons_are_tagged(app: Application) -> None:
-    for method in ("GET", "PUT"):
+    for index, method in enumerate(("GET", "PUT"), start=1):
         for status, media_type in ((409, JSON), (500, XML), (300, JSON)):
-            ssn = f"SYN-{method}-{status}"
+            ssn = f"SYN-{index}{status}"
             reply = quote_record(ssn, media_type, status)
             app.set_reply(reply)
             response = await app.call(method)
