@@ -156,15 +156,16 @@ def test_other_party_cannot_substitute_the_person(
     async def scenario(cluster: RestorableCluster) -> None:
         store, later_s = cluster[liar].consent.store, int(time.time()) + 3_600
         forged = {}
-        for number in ("relabelled", "ordinary-sign-in", "later-sign-in"):
+        relabelled, ordinary_sign_in, later_sign_in = "SYN-9001", "SYN-9002", "SYN-9003"
+        for number in (relabelled, ordinary_sign_in, later_sign_in):
             stored = store.get(await give(cluster[DESK], cluster.grant_id, number))
             assert stored is not None
             nonce = cluster[DESK].consent.portal.compute_nonce(stored.signed.terms)
             times: Any = {"iat": later_s, "auth_time": later_s, "exp": later_s + 300}
             tokens = {
-                "relabelled": stored.signed.id_token,
-                "ordinary-sign-in": id_tokens.token(BEN),
-                "later-sign-in": id_tokens.token(BEN, nonce=nonce, **times),
+                relabelled: stored.signed.id_token,
+                ordinary_sign_in: id_tokens.token(BEN),
+                later_sign_in: id_tokens.token(BEN, nonce=nonce, **times),
             }
             signed = replace(stored.signed, id_token=tokens[number])
             forged[signed.terms.consent_id] = replace(stored, signed=signed, identifiers=(BEN,))
@@ -174,7 +175,7 @@ def test_other_party_cannot_substitute_the_person(
 
         reasons = [await get_withdrawal_reason(cluster, each) for each in forged]
         assert reasons == [None, "unverifiable", "unverifiable"]
-        assert await cluster.would_release("relabelled") and not await cluster.would_release(BEN)
+        assert await cluster.would_release(relabelled) and not await cluster.would_release(BEN)
         assert "active" not in await cluster.list_statuses(BEN)
         body = encode(fetcher.FetchRequest(1, tuple(forged)))
         responses = await call_department(cluster[VOTER].node, liar, "consent-fetch", body)

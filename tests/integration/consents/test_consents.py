@@ -131,7 +131,7 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
 
 async def check_withdrawal(pair: Pair, grant_id: bytes) -> None:
     portal = pair.consumer
-    first = await give(portal, grant_id, ["SYN-NEW", ADA])
+    first = await give(portal, grant_id, ["SYN-9001", ADA])
     terms = portal.consent.portal.build_terms(grant_id)
     id_token = id_tokens.token(ADA, nonce=portal.consent.portal.compute_nonce(terms))
     await portal.consent.portal.give(terms, id_token)
