@@ -158,7 +158,7 @@ def _suggest_remedy(field: SourceField, raw: object) -> str:
 
 def _to_text(raw: object) -> str:
     if isinstance(raw, str):
-        return raw
+        return str(raw)  # the codec takes no subclass
     if type(raw) is int or isinstance(raw, _AS_TEXT):  # codes are often stored as integers
         return str(raw)
     raise _type_error(raw)

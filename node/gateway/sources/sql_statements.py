@@ -389,6 +389,8 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
         return _count_question_marks(column).label(None)
     if kind in ("bit", "bits_or_year"):
         return _as_number(column).label(None)
+    if dialect == "mysql" and kind == "text":  # the driver would decode a computed ENUM as ASCII
+        return _utf8(column).label(None)
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
     if dialect == "mysql" and kind == "zoned":

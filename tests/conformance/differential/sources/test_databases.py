@@ -245,10 +245,10 @@ class Database:
     def read_by_id(self, table: str, name: str, column_type: ColumnType) -> dict[str, Any]:
         """Read a column whose type a view may have changed."""
         truth = name
-        if column_type.truth == "concat({})":
-            truth = f"concat({name})"
-        elif self.is_postgresql and column_type.field_type == "text":
-            truth = f"{name}::text"  # without the padding that comparisons ignore
+        if column_type.field_type == "text":
+            # PostgreSQL's cast removes the padding that its comparisons ignore.
+            is_cast = self.is_postgresql and column_type.truth != "concat({})"
+            truth = f"{name}::text" if is_cast else f"concat({name})"
         elif column_type.declared.startswith("bit"):
             truth = f"{name} + 0"
         rows = self.run(f"SELECT id, {name} IS NULL, {truth} FROM {table}")
