@@ -130,7 +130,7 @@ def test_deleted_register_is_not_nobody(
     records = {"/people/SYN-1": {"code": "SYN-1", "id": 1}}
     api.respond = lambda call: records.get(call.path, unknown)
     [recipe] = code_blocks("One record per request", "toml", guide="http-sources.md")
-    run_with(recipe + 'error = "$.error"', scenario)
+    run_with(recipe + 'error = "$.error"\nspelling = "#########"', scenario)
 
 
 def test_failed_probe_raises_an_alarm_and_leaves_no_receipt(

@@ -41,7 +41,7 @@ class Country(NamedTuple):
     numbers: tuple[str, str, str, str]
 
 
-COUNTRIES = CHINA, *_ = (
+COUNTRIES = CHINA, NETHERLANDS, *_ = (
     Country(
         "china",
         ("[1-9][0-9]{16}[0-9X]", "[1-9][0-9]{14}"),
@@ -152,20 +152,20 @@ class Register:
 
 
 class City:
-    """Publishes and reads registers, and notes the cases that each resident's log must have."""
+    """Reads registers, and notes the grant of each entry that each resident's log must have."""
 
     def __init__(self, pair: Pair, country: Country) -> None:
         self.pair, self.country = pair, country
         self.departments, self.desk = Departments(pair), Caller(pair.consumer, "steward")
-        self.cases: dict[str, list[str]] = {number: [] for number in country.numbers}
+        self.logs: dict[str, list[str]] = {number: [] for number in country.numbers}
         self.slots = asyncio.Semaphore(CONCURRENT_REGISTERS)
 
-    async def look_up(self, grant: str, case: str, seen_by: list[str], **where: Any) -> Any:
+    async def look_up(self, grant: str, seen_by: list[str], **where: Any) -> Any:
         """Return the names and resident numbers that are found, or the error's text."""
-        body = {"grant_id": grant, "case": case, "query": {"where": where}}
+        body = {"grant_id": grant, "case": "A-1", "query": {"where": where}}
         response = await self.desk.send("POST", "/v1/exchanges?timeout_ms=60000", json=body)
         for number in seen_by:
-            self.cases[number].append(case)
+            self.logs[number].append(grant)
         if not response.is_success:
             return response.text
         result = response.json()
@@ -193,24 +193,23 @@ class City:
     async def check_resident_numbers(self, register: Register, grant: str) -> None:
         ada, *_, absent = self.country.numbers
         numbers = [*register.residents.values(), absent]
-        found = await self.look_up(grant, register.name, numbers, person={"in": numbers})
+        found = await self.look_up(grant, numbers, person={"in": numbers})
         assert found == list(register.residents.items())
         for malformed in (ada[1:], f"{ada} ", int(ada)):
-            assert "query-refused" in await self.look_up(grant, "malformed", [], person=malformed)
+            assert "query-refused" in await self.look_up(grant, [], person=malformed)
 
     async def check_patient_number(self, register: Register, grant: str) -> None:
         patient, ben, *_ = self.country.numbers
-        case = f"{register.name} by patient number"
         if register.storage.is_numeric:
             patient = patient.lstrip("0")
             if register.kind != "csv":  # which has only text
-                assert "leading zeros" in await self.look_up(grant, case, [], patient="077")
+                assert "leading zeros" in await self.look_up(grant, [], patient="077")
         if "Ben" not in register.residents:
-            assert await self.look_up(grant, case, [], patient=patient) == []
+            assert await self.look_up(grant, [], patient=patient) == []
         elif register.has_residents:
-            assert await self.look_up(grant, case, [ben], patient=patient) == [("Ben", ben)]
+            assert await self.look_up(grant, [ben], patient=patient) == [("Ben", ben)]
         else:
-            assert await self.look_up(grant, case, [], patient=patient) == [("Ben", None)]
+            assert await self.look_up(grant, [], patient=patient) == [("Ben", None)]
 
     async def check_consent(self, register: Register) -> None:
         ada, _, cleo, _ = self.country.numbers
@@ -218,10 +217,9 @@ class City:
         grant = await self.departments.grant(register.describe(), **terms)
         await give(self.pair.consumer, bytes.fromhex(grant), ada)
         await catch_up(self.pair)
-        case = f"{register.name} by consent"
-        assert await self.look_up(grant, case, [ada], person=ada) == [("Ada", ada)]
-        assert "consent-required" in await self.look_up(grant, case, [cleo], person=cleo)
-        assert "query-refused" in await self.look_up(grant, case, [], patient=ada)
+        assert await self.look_up(grant, [ada], person=ada) == [("Ada", ada)]
+        assert "consent-required" in await self.look_up(grant, [cleo], person=cleo)
+        assert "query-refused" in await self.look_up(grant, [], patient=ada)
 
     def check_export(self, register: Register) -> None:
         source = self.pair.provider.sources.for_dataset(register.name)
@@ -232,10 +230,11 @@ class City:
 
     async def check_logs(self) -> None:
         await catch_up(self.pair)
-        for number, cases in self.cases.items():
+        for number, grants in self.logs.items():
             log = await fetch_access_log(self.pair, id_tokens.token(number))
+            assert not log.recent.missing, log
             entries = [*log.recent.entries, *log.entries]
-            assert sorted(str(entry.case) for entry in entries) == sorted(cases), number
+            assert sorted(entry.grant_id for entry in entries) == sorted(grants), number
 
 
 @pytest.fixture(scope="module")
@@ -245,17 +244,38 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TableStore]:
         yield TableStore(tmp_path_factory.mktemp("tables"), api, urls)
 
 
+def list_registers(country: Country, *, is_full: bool) -> list[Register]:
+    """Return each storage in each kind of source. Unless `is_full`, the countries divide them."""
+    registers = [Register(country, *each) for each in product(STORAGES, KINDS)]
+    registers += [Register(country, TEXT, kind, has_residents=False) for kind in KINDS]
+    if not is_full:
+        registers = registers[COUNTRIES.index(country) :: len(COUNTRIES)]
+    storages = {each.name: each for each in STORAGES}
+    if country == CHINA:  # a lowercase x and a trailing blank that no sample includes
+        registers.append(Register(country, storages["untidy"], "postgresql", earlier_rows=3_000))
+    bigint = Register(NETHERLANDS, storages["integer"], "postgresql")  # as in the real register
+    if country == NETHERLANDS and bigint not in registers:
+        registers.append(bigint)
+    return registers
+
+
+@pytest.mark.parametrize(
+    "is_full", [False, pytest.param(True, marks=pytest.mark.extended)], ids=["quick", "full"]
+)
 @pytest.mark.parametrize("country", COUNTRIES, ids=lambda country: country.name)
 def test_every_register_finds_her_or_is_refused(
-    tmp_path: Path, store: TableStore, country: Country, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
+    store: TableStore,
+    country: Country,
+    is_full: bool,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Ada consents to every register within seconds.
     monkeypatch.setattr("node.privacy.consent.store.LookupRateLimiter.acquire", lambda *_: 0)
-    registers = [Register(country, *each) for each in product(STORAGES, KINDS)]
-    registers += [Register(country, TEXT, kind, has_residents=False) for kind in KINDS]
-    if country == CHINA:  # a lowercase x and a trailing blank that no sample includes
-        [untidy] = [each for each in STORAGES if each.name == "untidy"]
-        registers.append(Register(country, untidy, "postgresql", earlier_rows=3_000))
+    # Her first visit reads all receipts, which takes long on a busy machine.
+    monkeypatch.setattr("node.privacy.access_logs.recent_accesses.UPDATE_TIMEOUT_S", 60)
+    monkeypatch.setattr("node.web.handlers.my_data.PROVIDER_TIMEOUT_S", 60)
+    registers = list_registers(country, is_full=is_full)
 
     def add_sources(folder: Path) -> None:
         sources = {register.name: register.store(store) for register in registers}
