@@ -165,18 +165,18 @@ def test_no_file_links_an_expired_receipt_to_a_person(
 
 @pytest.mark.slow
 def test_consents_are_destroyed_only_after_they_have_ended(tmp_path: Path) -> None:
-    withdrawn = {b"SYN-WITHDRAWN"}
-    standing = {b"SYN-STANDING"}
+    withdrawn = {b"SYN-900002"}
+    standing = {b"SYN-900001"}
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         grant_id = await create_grant(pair, **BY_CONSENT)
-        await give(pair.consumer, grant_id, "SYN-STANDING")
-        consent_id = await give(pair.consumer, grant_id, "SYN-WITHDRAWN")
+        await give(pair.consumer, grant_id, "SYN-900001")
+        consent_id = await give(pair.consumer, grant_id, "SYN-900002")
         for department in parties(pair):
             assert search(department, withdrawn) == withdrawn
 
-        await withdraw(pair.consumer, consent_id, "SYN-WITHDRAWN")
+        await withdraw(pair.consumer, consent_id, "SYN-900002")
         while any(
             scope.owner == consent_id for each in parties(pair) for scope in list_scopes(each.vault)
         ):

@@ -65,7 +65,8 @@ PURPOSE = "dpv:RequestedServiceProvision"
 
 SCHEMA = f"""
 CREATE TABLE residents AS
-    SELECT 'P' || n AS id, 'Made Up'::text AS name FROM generate_series(0, {PERSON_COUNT}) n;
+    SELECT 'SYN-' || lpad(n::text, 6, '0') AS id, 'Made Up'::text AS name
+    FROM generate_series(0, {PERSON_COUNT}) n;
 ALTER TABLE residents ADD PRIMARY KEY (id);
 CREATE TABLE {ARCHIVE} AS
     SELECT n::text AS id, repeat(md5(n::text), 31) AS name
@@ -151,11 +152,11 @@ class Deployment:
 
     def _configure_nodes(self) -> None:
         _fill_database(self.database_url)
-        rows = "".join(f"P{number},Made Up\n" for number in range(PERSON_COUNT))
+        rows = "".join(f"SYN-{number:06},Made Up\n" for number in range(PERSON_COUNT))
         api = {
             "url": f"{self.service.url}/{API_TABLE}/{{id}}",
             "single": True,
-            "sample": {"id": "P0"},
+            "sample": {"id": "SYN-000000"},
         }
         for name in PROVIDER_NODES:
             url = f"postgresql://{name}@{DATABASE_NAME}:{urlsplit(self.database_url).port}/postgres"
@@ -180,7 +181,7 @@ class Deployment:
         personal = {
             "classification": "personal",
             "subject_field": "id",
-            "subject_kinds": {"id": "local"},
+            "subject_kinds": {"id": "resident"},
         }
         for name in (*LOOKUP_TABLES, ARCHIVE):
             offer = {"name": name, "title": name, "fields": fields, "sharing": "conditional"}
@@ -196,7 +197,7 @@ class Deployment:
             build_command(
                 *("concordat", "dataset", "add-service", str(file), f"--name={SERVICE}", "--yes"),
                 *(f"--config={config}", f"--service-url={self.service.url}", "--identifier=id"),
-                *("--classification=personal", "--subject-kind=local", "--sharing=conditional"),
+                *("--classification=personal", "--subject-kind=resident", "--sharing=conditional"),
                 *(f"--url={node.url}", f"--token={node.tokens['steward']}"),
             )
         )

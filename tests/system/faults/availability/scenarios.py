@@ -89,7 +89,7 @@ def slow_register(applications: Applications, duration_s: float) -> Outcome:
     deployment = applications.deployment
 
     def query_directly() -> Sample:
-        deployment.execute(f"SELECT * FROM {PEOPLE} WHERE id = 'P1'")
+        deployment.execute(f"SELECT * FROM {PEOPLE} WHERE id = 'SYN-000001'")
         return Sample("direct")
 
     with deployment.delayed_register(PEOPLE, 0.3):
@@ -103,7 +103,7 @@ def slow_service(applications: Applications, duration_s: float) -> Outcome:
     deployment = applications.deployment
 
     def call_directly() -> Sample:
-        build_opener(ProxyHandler({})).open(f"{deployment.service.url}/persons/P1").close()
+        build_opener(ProxyHandler({})).open(f"{deployment.service.url}/persons/SYN-000001").close()
         return Sample("direct")
 
     with deployment.delayed_service(2):

@@ -150,7 +150,7 @@ class Applications:
             connection.close()
 
     def new_person(self) -> str:
-        return f"P{next(self._person_numbers)}"
+        return f"SYN-{next(self._person_numbers):06}"
 
     def _connect(self) -> http.client.HTTPConnection:
         # The standard library's client needs the least CPU time, which the nodes compete for.
