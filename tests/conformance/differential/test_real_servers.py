@@ -26,7 +26,7 @@ NON_PERSONAL = ["gitea-internal", "kinto-internal", "drf-internal", "spyne-inter
 PERSONAL = ["gitea-personal", "kinto-personal", "drf-personal", "spyne-personal"]
 
 OPTIONS = {
-    "gitea-personal": ["--identifier=username"],
+    "gitea-personal": ["--identifier=username", "--subject-kind=local"],
     "drf-personal": ["--identifier=card", "--identifier=holder"],
     "spyne-personal": ["--identifier=card"],
 }

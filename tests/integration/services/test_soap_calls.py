@@ -156,7 +156,9 @@ def test_zeep_gets_the_same_responses_directly_and_through_two_nodes(
 ) -> None:
     interfaces = shared / "data" / "service-interfaces"
     wsdl = interfaces / "ee-registers" / "liiklusregister.wsdl"
-    proposal = propose_service(wsdl.read_bytes(), identifiers=["isikukood"], xroad_id=PROVIDER)
+    proposal = propose_service(
+        wsdl.read_bytes(), identifiers=["isikukood"], subject_kind="local", xroad_id=PROVIDER
+    )
     description = proposal.description
     transport = OfflineTransport(interfaces / "xroad-schemas")
     client: Any = zeep.Client(str(wsdl), transport=transport)  # type: ignore[no-untyped-call]
