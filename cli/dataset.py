@@ -146,7 +146,9 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
         "Malformed": f"{accepted} numbers accepted" if accepted else None,
         "Change column": value["change_field"],
         "Nested data": ", ".join(description["nested_fields"]),
-        "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
+        "Further persons": [
+            f"{field} is about {of}" for field, of in value["about"].items() if field != of
+        ],
         "Co-approvers": ", ".join(value["co_approvers"]),
         "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],
     }

@@ -15,7 +15,11 @@ from cli.prompts import Prompter
 from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SourceField, SubjectKind
 from node.gateway.drafting import subject_checks
 from node.gateway.sources.config import load_sources
-from node.gateway.sources.number_columns import count_cells, iter_malformed_cells
+from node.gateway.sources.number_columns import (
+    count_cells,
+    find_column_refusal,
+    iter_malformed_cells,
+)
 
 _KINDS = ("resident", "local", "none")
 
@@ -101,9 +105,11 @@ class SubjectQuestions:
                 kinds[name] = self._ask_kind(name, otherwise, is_primary=name == primary)
         self.answered.update(map(subject_checks.describe_lookalike, kinds))
         kinds = {name: kind for name, kind in kinds.items() if kind != "none"}
+        if primary is None and len(kinds) == 1:
+            [primary] = kinds
         if primary is None and kinds:
             raise CommandError(
-                f"{min(kinds)} identifies somebody, but the dataset has no subject field",
+                f"{' and '.join(kinds)} are identifiers, but the dataset has no subject field",
                 "Pass --subject-field with the field that identifies whom a row is about.",
             )
         for name, kind in kinds.items():
@@ -147,7 +153,7 @@ class SubjectQuestions:
     def _count_malformed(self, field: SourceField) -> int:
         with command_errors():
             counts = count_cells(self._plan.source, field)
-            if refusal := subject_checks.find_column_refusal(field, counts):
+            if refusal := find_column_refusal(field, counts):
                 raise CommandError(refusal, "See --subject-kind, --spelling and --null-values.")
             if counts.malformed:
                 cells = islice(iter_malformed_cells(self._plan.source, field), PREVIEW_ROWS)

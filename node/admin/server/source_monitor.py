@@ -17,7 +17,11 @@ from contracts.state import View
 from node.alarms import Alarm
 from node.errors import ConfigInvalid, NodeError
 from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
-from node.gateway.sources.number_columns import count_cells, find_malformed_error
+from node.gateway.sources.number_columns import (
+    count_cells,
+    find_column_refusal,
+    find_malformed_error,
+)
 from node.system.periodic import run_periodically
 from node.system.threads import run_in_daemon_thread
 from node.web.handlers.context import DepartmentContext
@@ -89,6 +93,19 @@ def find_source_errors(
     ]
 
 
+def _find_number_error(
+    dataset: str, source: Source, fields: tuple[SourceField, ...], accepted: int
+) -> str | None:
+    residents = [field for field in fields if field.patterns]
+    counts = {field.name: count_cells(source, field) for field in residents}
+    if malformed := find_malformed_error(dataset, counts, accepted):
+        return malformed
+    for field in residents:  # The source may have been empty or down at publication.
+        if refusal := find_column_refusal(field, counts[field.name]):
+            return f"{dataset}: {refusal}"
+    return None
+
+
 class _CheckResult(NamedTuple):
     """The outcome of a source's last check.
 
@@ -157,12 +174,7 @@ class SourceMonitor:
         source, _, fields = result.inputs
         accepted = node.view().read_description(dataset).accepted_malformed
         try:
-            counts = {
-                field.name: await run_in_daemon_thread(count_cells, source, field)
-                for field in fields
-                if field.patterns
-            }
-            problem = find_malformed_error(name, counts, accepted)
+            problem = await run_in_daemon_thread(_find_number_error, name, source, fields, accepted)
             self._scans[name] = _Scan(inputs, now_s + SCAN_INTERVAL_S)
         except (SourceUnavailable, SourceDataError) as error:
             problem = f"the resident numbers of {name} could not be checked: {error}"

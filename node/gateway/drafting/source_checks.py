@@ -9,12 +9,15 @@ from node.gateway.drafting.datasets import read_sample
 from node.gateway.drafting.subject_checks import (
     describe_lookalike,
     describe_primary_choice,
-    find_column_refusal,
     list_lookalikes,
 )
 from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
 from node.gateway.sources.nested_values import is_nested
-from node.gateway.sources.number_columns import count_cells, find_malformed_error
+from node.gateway.sources.number_columns import (
+    count_cells,
+    find_column_refusal,
+    find_malformed_error,
+)
 
 _NESTED_ADVICE = (
     "it is served as JSON text, and is declared in nested_fields. Persons inside it get no entry "

@@ -7,27 +7,10 @@ from contracts.catalogue import SourceField
 from node.gateway.drafting.datasets import read_sample
 from node.gateway.sources.base import Source, SourceDataError
 from node.gateway.sources.http import HttpSource
-from node.gateway.sources.number_columns import CellCounts, resembles_resident_number
+from node.gateway.sources.number_columns import resembles_resident_number
 
 CELLS_MAX = 20_000
 """Number of cells other than null that are read of a field that is not declared as resident."""
-
-
-def find_column_refusal(field: SourceField, counts: CellCounts) -> str | None:
-    """Describe why a column cannot be published as resident numbers, or return None."""
-    expected = " or ".join(field.patterns)
-    if counts.malformed > counts.complete + counts.unpadded:
-        return (
-            f"{field.name}: most cells ({counts.malformed} of {sum(counts)}) do not fit the "
-            f"resident number, {expected}. If it is another number, declare it as local. "
-            "Otherwise set the source's spelling or null_values, or trim the cells in a view"
-        )
-    if counts.unpadded and not counts.complete:
-        return (
-            f"{field.name}: every cell would need leading zeros to fit the resident number, "
-            f"{expected}. If it is another number, declare it as local. Otherwise store the zeros"
-        )
-    return None
 
 
 def list_lookalikes(

@@ -5,7 +5,7 @@
    (`NumberFormat.list_spellings`).
 3. The database counts the cells in the official or the source's spelling, and sends the others.
 
-All functions block, and raise SourceUnavailable or SourceDataError if the column cannot be read.
+Reading a column blocks, and can raise SourceUnavailable or SourceDataError.
 """
 
 import re
@@ -64,6 +64,23 @@ def resembles_resident_number(source: Source, field: SourceField, cells: Iterabl
     texts = [text for text in texts if text.strip("0")]  # Registers store 0 for "unknown".
     numbers = [text for text in texts if number_format.parse(text, pad=False)]
     return 2 * len(numbers) > len(texts)
+
+
+def find_column_refusal(field: SourceField, counts: CellCounts) -> str | None:
+    """Describe why a column cannot be published as resident numbers, or return None."""
+    expected = " or ".join(field.patterns)
+    if counts.malformed > counts.complete + counts.unpadded:
+        return (
+            f"{field.name}: most cells ({counts.malformed} of {sum(counts)}) do not fit the "
+            f"resident number, {expected}. If it is another number, declare it as local. "
+            "Otherwise set the source's spelling or null_values, or trim the cells in a view"
+        )
+    if counts.unpadded and not counts.complete:
+        return (
+            f"{field.name}: every cell would need leading zeros to fit the resident number, "
+            f"{expected}. If it is another number, declare it as local. Otherwise store the zeros"
+        )
+    return None
 
 
 def find_malformed_error(

@@ -24,9 +24,14 @@ from node.config import load_config
 pytestmark = pytest.mark.slow
 
 PASSWORD = "s3cret: @/%41#"
-TERMS = ("--yes", "--classification=internal", "--sharing=conditional")
-ANSWERS = "\n\n\n\n\ninternal\nconditional\ny\n"
-"""Accepts the name, fields, types, title and description, chooses the classes, and confirms."""
+TERMS = (
+    "--yes",
+    "--classification=internal",
+    "--sharing=conditional",
+    "--subject-kind=person=resident",
+)
+ANSWERS = "\n\n\n\n\ninternal\ny\nconditional\ny\n"
+"""Accepts the name, fields, types, title and description, answers three questions, and confirms."""
 
 TABLES = (
     'CREATE TABLE residents (person varchar(9), "Date of birth" date)',

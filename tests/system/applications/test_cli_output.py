@@ -307,6 +307,7 @@ def test_service_is_published_and_updated_from_its_url(node: DevConsortium) -> N
             item = {"get": {"responses": {"200": {"description": version}}}}
             replies["/item.json"] = Reply(item)
             command = ["dataset", "add-service", server.url, *options, *name, "--yes"]
+            command.append("--subject-kind=resident")
             done = CliRunner().invoke(main, command)
             assert done.exit_code == 0, done.output
     assert json.loads(done.stdout)["dataset"] == "registry/persons"

@@ -110,3 +110,6 @@ def test_resident_numbers_are_counted_daily_and_when_the_file_changes(
     assert asyncio.run(poll(25)) == ["activate"]
     [alarm] = alarms.activate.call_args.args
     assert "list-malformed people id" in alarm.detail and "secret" not in alarm.detail
+    file.write_text("id\n1\n2\n")
+    assert asyncio.run(poll(25)) == ["activate"]
+    assert "leading zeros" in alarms.activate.call_args.args[0].detail

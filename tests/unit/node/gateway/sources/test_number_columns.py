@@ -12,10 +12,14 @@ from sqlalchemy import create_engine, text
 from support.databases import mariadb, postgres
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.drafting.subject_checks import find_column_refusal, list_lookalikes
+from node.gateway.drafting.subject_checks import list_lookalikes
 from node.gateway.sources.base import Notations, Source
 from node.gateway.sources.files import FileSource
-from node.gateway.sources.number_columns import count_cells, iter_malformed_cells
+from node.gateway.sources.number_columns import (
+    count_cells,
+    find_column_refusal,
+    iter_malformed_cells,
+)
 from node.gateway.sources.sql import SqlSource
 
 NINE_DIGITS = ("[0-9]{9}",)
