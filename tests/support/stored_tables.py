@@ -44,7 +44,7 @@ class TableStore:
         values = ", ".join(repr(tuple(row.values())) for row in rows)
         statements = [f"CREATE TABLE {name} ({columns})", f"INSERT INTO {name} VALUES {values}"]
         if kind in self._urls:
-            self._run(kind, *statements)
+            self._run(kind, f"DROP TABLE IF EXISTS {name}", *statements)
             url = re.sub(r"//\w+@", "//reader@", self._urls[kind])
             return {"kind": "sql", "url": url, "table": name}
         if kind == "http":
