@@ -115,7 +115,7 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
             left_out.append(f"{key}: {mismatch.message}")
             del types[key]
     drafted = [each for each in candidates if each.key in types]
-    offer = {
+    offer: dict[str, Any] = {
         "name": dataset,
         "title": dataset.replace("-", " ").capitalize(),
         "description": "",

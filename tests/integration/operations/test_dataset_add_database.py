@@ -50,7 +50,7 @@ def postgresql_url() -> Iterator[str]:
     with postgres() as url, psycopg.connect(url, autocommit=True) as admin:
         admin.execute(";".join(TABLES))
         admin.execute(f"CREATE USER reader PASSWORD '{PASSWORD}' IN ROLE pg_read_all_data")
-        admin.execute("CREATE SCHEMA tax CREATE TABLE debts (due date)")
+        admin.execute("CREATE SCHEMA tax CREATE TABLE debts (person text)")
         admin.execute("ALTER TABLE tax.debts ENABLE ROW LEVEL SECURITY")
         [(rules,)] = admin.execute("SHOW hba_file")
         Path(rules).write_text("host all all all scram-sha-256\n")
