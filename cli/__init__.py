@@ -8,6 +8,7 @@ Start at `main`, which maps each command to its module. The shared modules are:
     file_source     suggests and configures a file source, on the node's machine
     database_source the same for a database's table
     service_source  the same for a REST or SOAP service
+    subject_fields  asks which fields hold the resident number, and checks their columns
     file_options    options for a source and its file settings
     prompts         interactive prompts, which options can replace
     proof_files     options and file handling of commands for proofs
