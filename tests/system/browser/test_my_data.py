@@ -256,6 +256,29 @@ def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> N
     expect(page.locator("#check")).to_contain_text("This log failed verification")
 
 
+@pytest.mark.parametrize(
+    ("url", "old", "new"),
+    [
+        ("**/my-data", PERSON.id_number, NEIGHBOUR.id_number),
+        ("**/access-log.js*", "findUncovered(grants.values())", '{ "health/patients": "none" }'),
+    ],
+    ids=["another number", "unnamed register"],
+)
+def test_page_must_state_the_scope_of_its_proof(
+    site: MyDataSite, url: str, old: str, new: str
+) -> None:
+    page = site.open()
+
+    def alter(route: "Route") -> None:
+        response = route.fetch()
+        route.fulfill(response=response, body=response.text().replace(old, new))
+
+    sign_in(page, site.person)
+    page.route(url, alter)
+    page.reload()
+    expect(page.locator("[data-state=invalid]")).to_be_visible()
+
+
 def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> None:
     page = site.open()
 
