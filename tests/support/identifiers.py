@@ -4,7 +4,8 @@ from contracts.catalogue import SubjectKinds
 from ledger.genesis import ResidentNumber
 
 RESIDENT_NUMBER = ResidentNumber(
-    "ID number", ("SYN-[0-9]", "SYN-[0-9]{4}", "SYN-[0-9]{6}", "[1-9][0-9]{16}[0-9X]")
+    "ID number",
+    ("SYN-[0-9]", "SYN-[0-9]{4}", "SYN-[0-9]{6}", "SYN-[0-9]{7}", "[1-9][0-9]{16}[0-9X]"),
 )
 
 

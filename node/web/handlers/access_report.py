@@ -78,7 +78,9 @@ def describe_scope(
     datasets = {f"{provider}/{each.offer.name}": each for each in view.datasets(provider)}
     if found.dataset is not None:
         title = _.localize(datasets[found.dataset])
-        return [_("Only %(register)s was searched, by its own number.", register=title)]
+        return [
+            _("Only the register %(register)s was searched, by its own number.", register=title)
+        ]
     notes = {
         "none": _(
             "Not covered: %(register)s. It uses its own numbers, which need a separate report."

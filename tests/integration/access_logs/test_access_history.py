@@ -140,7 +140,8 @@ async def prepare(
     exchanges = (
         Report(grant_id=grant_id.hex(), subjects=tuple(each), mode="lookup") for each in persons
     )
-    accesses = [resolve_access(grant, dataset, each, os.urandom(32)) for each in exchanges]
+    view = department.node.view()
+    accesses = [resolve_access(view, grant, dataset, each, os.urandom(32)) for each in exchanges]
     receipts = await preparer.prepare(grant, dataset, accesses)
     await department.vault.exchange_journal.begin([each.vault_entry for each in receipts])
     return receipts
@@ -161,7 +162,7 @@ def test_search_is_exhaustive_only_if_every_receipt_was_opened(tmp_path: Path) -
     cluster = Cluster(tmp_path, titles)
     bootstrap_cluster(cluster, voters={"desk"}, second_nodes={"registry-2": "registry"})
     configs = [load_config(cluster[name].folder / "node.toml") for name in titles]
-    crowd = [ADA, *(f"P-{number}" for number in range(300))]
+    crowd = [ADA, *(f"SYN-{number:06}" for number in range(300))]
 
     async def scenario(stack: AsyncExitStack) -> None:
         desk, one = [await stack.enter_async_context(run_node(each)) for each in configs[:2]]

@@ -120,7 +120,7 @@ async def check_officer(pair: Pair, grants: dict[str, str]) -> None:
         for name in ("dentists", "patients"):
             page = await search(ANNA, f"registry/{name}/number")
             assert re.findall(r'"Grant">(\w+)', page) == [grants[name][:16]]
-            assert f"Only {name} was searched" in page
+            assert f"Only the register {name} was searched" in page
         page = await search(ANNA)
         assert '"Grant">' not in page and page.count("Not covered: licences.") == 2
         for malformed in ("L-77", "number:L-77"):
@@ -174,6 +174,17 @@ async def check_withdrawn_registers(pair: Pair) -> None:
     assert "patients" in page.text and "dentists" not in page.text
 
 
+async def check_provider_without_resident_numbers(departments: Departments) -> None:
+    pair = departments.pair
+    await departments.post(
+        Caller(pair.consumer, "steward"),
+        "/v1/datasets?skip_source_check=true",
+        build_offer("cards"),
+    )
+    last = (await fetch_access_log(pair, id_tokens.token(ANNA))).uncovered[-1]
+    assert (last.provider, last.dataset, last.coverage) == ("service-desk", "cards", "none")
+
+
 def test_local_numbers_are_kept_apart_and_their_registers_are_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -192,5 +203,6 @@ def test_local_numbers_are_kept_apart_and_their_registers_are_named(
         async with serve_node(pair) as port:
             await check_auditor(pair, f"http://127.0.0.1:{port}", tmp_path / "mirror")
         await check_withdrawn_registers(pair)
+        await check_provider_without_resident_numbers(departments)
 
     run(tmp_path, scenario, prepare=add_sources, settings=EVERY_SECOND, timeout_s=120)

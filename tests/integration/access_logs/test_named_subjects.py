@@ -198,7 +198,8 @@ def test_lookup_may_name_as_many_persons_as_two_conditions_list(
 ) -> None:
     async def scenario(pair: Pair) -> None:
         table = await Marriages.publish(pair, tmp_path, monkeypatch)
-        where = {name: {"in": [f"{name}{n}" for n in range(1000)]} for name in ("person", "spouse")}
+        numbers = [f"SYN-{number:06}" for number in range(2000)]
+        where = {"person": {"in": numbers[:1000]}, "spouse": {"in": numbers[1000:]}}
         await table.query(("income",), where)
         assert [receipt.subjects for receipt in pair.receipts()] == [2000]
         too_many = where | {"person": where["person"] | {"=": ANNA}}

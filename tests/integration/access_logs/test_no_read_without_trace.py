@@ -27,11 +27,14 @@ from support.workbooks import open_workbook
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import get_grant
+from ledger.genesis import ResidentNumber
 from node.gateway.exchange.provider.query_adapter import QueryAdapter
 from node.gateway.sources.config import SourceSettings, load_sources
 
 ANNA, FAILING = "2001", "9999"
 """The APIs are slow and then fail when they are asked for `FAILING`."""
+
+NUMBER = ResidentNumber("ID number", ("[1-9][0-9]{3}",))
 
 SPELLINGS = ["02001", "002001", "+2001", "2001.0", "2001 ", "\uff12001"]
 TYPES = {"code": "text", "result": "text", "income": "integer", "district": "text"}
@@ -152,7 +155,7 @@ class Request(NamedTuple):
 def create_request(rng: Random) -> Request:
     where: dict[str, Any] = {}
     if rng.random() < 0.85:
-        codes = [rng.choice([ANNA, rng.choice(SPELLINGS), rng.choice(SPELLINGS)])]
+        codes = [rng.choice([ANNA, rng.choice(SPELLINGS)])]
         codes += rng.sample(["2002", "2003", FAILING], rng.choice([0, 0, 1, 2]))
         codes += [str(5000 + number) for number in range(rng.choice([0, 0, 0, 17, 19, 400]))]
         where["code"] = {"in": codes if rng.random() < 0.7 else codes[::-1]}
@@ -167,10 +170,10 @@ def create_request(rng: Random) -> Request:
 
 async def count_traces(city: Departments, grant_id: str) -> int:
     """Return Anna's entries, plus the searches and exports that everybody sees."""
-    entries = await city.count_entries(ANNA)
     grant = get_grant(city.pair.provider.node.view(), bytes.fromhex(grant_id))
     assert grant is not None
-    return entries + grant.searches + grant.exports
+    scope = {"dataset": grant.request.dataset_name} if grant.coverage == "none" else {}
+    return await city.count_entries(ANNA, **scope) + grant.searches + grant.exports
 
 
 async def find_differences(city: Departments, grants: list[str], rng: Random) -> list[Request]:
@@ -200,7 +203,8 @@ def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
     async def scenario(pair: Pair) -> None:
         city, differences = Departments(pair), []
         pair.provider.sources.replace_all(load_sources(tables, tmp_path)).close()
-        offers = [describe(name, **TYPES) for name in tables]
+        kinds = {"code": rng.choice(["resident", "local"])}
+        offers = [describe(name, **TYPES) | {"subject_kinds": kinds} for name in tables]
         for offer in offers:
             await city.publish(offer)
         for row_filter in ROW_FILTERS:
@@ -221,4 +225,4 @@ def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
         for name, rows in create_registers(rng).items():
             (tmp_path / name).mkdir()
             tables[name] = SOURCES[kind](rows, tmp_path / name, stack) | {"dataset": name}
-        run(tmp_path / "nodes", scenario, timeout_s=TIMEOUT_S)
+        run(tmp_path / "nodes", scenario, resident_number=NUMBER, timeout_s=TIMEOUT_S)

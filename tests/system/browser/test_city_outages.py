@@ -155,7 +155,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
         page.locator("#anchor:not([hidden])").wait_for(state="attached")
 
     expect(page.locator("[data-state=valid]")).to_be_visible()
-    expect(page.locator("#complete")).to_contain_text("All register lookups up to ")
+    expect(page.locator("#complete")).to_contain_text("Covered registers: all lookups up to ")
     rows = page.locator(".accesses tbody tr", has_text="Rent allowance")
     assert rows.count() == len(set(rows.locator("time").all_inner_texts())), "one row a minute"
     expect(rows.locator("a")).to_have_count(3)
