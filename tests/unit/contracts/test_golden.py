@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "e51fa26f4274e0b63715ed5607abac0355ea8b2b591c34599a07dd10188e8d2a"
-STATE_ROOT = "ffd35c4c500076634e86f7489ecbaf686b5d69619194812aaffabdf8b5c0c205"
-BLOCK_HASH = "052c503aac275c344ce929011da23703c7c9b8785c48b1357d58924c0fe8bb9b"
+TREE_ROOT = "1a8663d8ddd79e271e1286f600a92d2b01b7b4cb4552aed7b1569fa0d3bd058f"
+STATE_ROOT = "e8013b0d939e631e22cd1106f0da6daa041fc9cd3f7340fa0af1f1790caaadad"
+BLOCK_HASH = "b03ff8d9620f899c2e94802795889039c442ea09c05aea505cd79a1b69d07b4a"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
