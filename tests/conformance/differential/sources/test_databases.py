@@ -475,8 +475,10 @@ def check_conditions(
             return {key for key in stored if normalize(stored[key]) == normalize(operand)}
         literal = str(operand) if database.is_postgresql else operand  # takes the column's type
         left = name
-        if database.url.startswith("mysql") and re.match(r"(float|double)\(", column_type.declared):
-            left = f"CAST(concat({name}) AS decimal(30,10))"  # its own = misses values in a UNION
+        is_fixed_float = column_type.declared.startswith(("float(", "double("))
+        if database.url.startswith("mysql") and is_fixed_float and operand < 0:
+            # In a UNION, its own = misses negative values of DOUBLE(M,D).
+            left = f"CAST(concat({name}) AS decimal(65,30))"
         return {key for (key,) in database.run(f"{start} {left} {comparison} %s", literal)}
 
     def check(route: values.Route, where: dict[str, Any], keys: set[str]) -> None:
