@@ -2,7 +2,15 @@
 
 from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
-from contracts.catalogue import Condition, Dataset, Query, QueryRefused, parse_query, source_fields
+from contracts.catalogue import (
+    Condition,
+    Dataset,
+    Query,
+    QueryRefused,
+    has_resident_subject,
+    parse_query,
+    source_fields,
+)
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.resident_number import get_patterns, get_resident_number
@@ -32,6 +40,7 @@ def parse_request_query(
     query = parse_query(request.query, filterable, published=fields)
     for condition in naming_conditions(query):
         _check_identifiers(view, condition)
+    _check_combination(grant, dataset, query)
     requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
     if not query.conditions and not requests_all:
         raise QueryRefused(
@@ -39,6 +48,20 @@ def parse_request_query(
             '{"all": true} for the whole dataset'
         )
     return query
+
+
+def _check_combination(grant: Grant, dataset: Dataset, query: Query) -> None:
+    """Refuse the conditions on several subject fields that would get around a protection."""
+    kinds = {each.field.name: each.field.subject_kind for each in naming_conditions(query)}
+    # The receipt's count of persons would show whether a hidden row has one of the other numbers.
+    if grant.request.row_filter and len(kinds) > 1:
+        raise QueryRefused(
+            f"the grant has a row filter, so look up by only one of {' and '.join(kinds)}"
+        )
+    # Only the rows of the first are read, so the resident behind the second would get no entry.
+    local = [name for name, kind in kinds.items() if kind == "local"]
+    if has_resident_subject(dataset) and len(local) > 1:
+        raise QueryRefused(f"look up by only one of the local numbers {' and '.join(local)}")
 
 
 def _check_identifiers(view: View, condition: Condition) -> None:

@@ -26,9 +26,28 @@ def test_json_is_nested_however_it_is_written(value: object) -> None:
         assert is_nested(text), text
 
 
-@pytest.mark.parametrize("value", [None, 1, "", "Ada", '"Ada"', "[unknown]", "[2024] No. 12"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        None,
+        1,
+        "",
+        "Ada",
+        '"Ada"',
+        "[unknown]",
+        "[2024] No. 12",
+        "{3F2504E0-4F89-11D3-9A0C-0305E82C3301}",
+    ],
+)
 def test_ordinary_value_is_not_nested(value: object) -> None:
     assert not is_nested(value)
+
+
+@pytest.mark.parametrize(
+    "text", [json.dumps("\n[1001]\n"), '[NaN, {"id": 1}]', '(x,"[{""id"": 1}]")', "[A-1, A-2]"]
+)
+def test_list_in_an_unusual_notation_is_nested(text: str) -> None:
+    assert is_nested(text)
 
 
 def assert_nested(source: Source, *names: str) -> None:

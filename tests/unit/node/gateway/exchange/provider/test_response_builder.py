@@ -203,6 +203,28 @@ def test_lookup_by_local_number_always_tags_the_resident_of_its_row(
     )
 
 
+def test_count_of_persons_cannot_identify_somebody_whom_the_row_filter_hides(
+    pipeline: Pipeline, directory: Path
+) -> None:
+    row_filter = (RowCondition("district", "=", ("Lake",)),)
+    guess = {"spouse": "BX", "person": {"in": ["AX", "CX"]}}
+    with pipeline.session(new_source(directory), row_filter=row_filter) as session:
+        outcome = session.request(["spouse"], {"where": guess})
+    assert (error_code(outcome), outcome.mode) == ("query-refused", None)
+
+
+def test_second_local_number_cannot_hide_a_lookup_from_the_resident(tmp_path: Path) -> None:
+    fields = [replace(f, about=f.name) if f.name == "district" else f for f in MARRIAGES.fields]
+    kinds = (("district", "local"), ("person", "resident"), ("spouse", "local"))
+    two_keys = replace(MARRIAGES, fields=tuple(fields), subject_kinds=kinds)
+    with (
+        closing(Pipeline(tmp_path, PEOPLE, two_keys)) as pipeline,
+        pipeline.session(new_source(tmp_path)) as session,
+    ):
+        outcome = session.request(["income"], {"where": {"district": "Nowhere", "spouse": "BX"}})
+    assert (error_code(outcome), outcome.mode) == ("query-refused", None)
+
+
 def test_unreadable_cell_is_released_as_stored_and_tags_no_resident(tmp_path: Path) -> None:
     source = new_source(tmp_path, [("AX", "Hill", 1, "B.X.", 2)])
     with (
