@@ -108,7 +108,7 @@ def check_export(folder: Path) -> dict[str, int]:
     """Verify everything except contract rules, and return the number of records per kind."""
     genesis = base64.b64decode(json.loads((folder / "genesis.json").read_text())["genesis"])
     ledger_id = digest(genesis)
-    _, _, _, departments, voters, settings, _, _ = msgpack.unpackb(genesis)
+    _, _, _, departments, voters, settings, _, _, _ = msgpack.unpackb(genesis)
     keys = {key: name for name, _, record_keys, *_ in departments for key, _ in record_keys}
     note = (folder / "checkpoint").read_text(encoding="utf-8")
     byzantine_voters = dict(settings).get("byzantine-voters", 0)

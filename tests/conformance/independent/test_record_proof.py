@@ -64,7 +64,7 @@ def genesis_voters(genesis_file: bytes) -> tuple[bytes, set[bytes], int]:
     content = json.loads(genesis_file)
     genesis = decode_base64(content["genesis"])
     ledger_id = digest(genesis)
-    _, _, _, departments, voters, settings, _, _ = msgpack.unpackb(genesis)
+    _, _, _, departments, voters, settings, _, _, _ = msgpack.unpackb(genesis)
     keys = {name: {key for key, _ in record_keys} for name, _, record_keys, *_ in departments}
     for entry in content["signatures"]:
         key = bytes.fromhex(entry["key"])

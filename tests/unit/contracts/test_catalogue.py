@@ -115,8 +115,8 @@ def test_field_name_must_be_portable_identifier(ledger: Ledger, name: str) -> No
 
 def test_non_canonical_description_is_refused(ledger: Ledger) -> None:
     document = description()
-    assert document[:1] == b"\x99"
-    second = b"\xdc\x00\x09" + document[1:]
+    assert document[:1] == b"\x9b"
+    second = b"\xdc\x00\x0b" + document[1:]
     record = ledger.sign(PROVIDER, "dataset.publish", offer(), document=second)
     assert ledger.codes(record) == ["invalid-dataset"]
 

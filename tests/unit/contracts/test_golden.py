@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "1a8663d8ddd79e271e1286f600a92d2b01b7b4cb4552aed7b1569fa0d3bd058f"
-STATE_ROOT = "e8013b0d939e631e22cd1106f0da6daa041fc9cd3f7340fa0af1f1790caaadad"
-BLOCK_HASH = "b03ff8d9620f899c2e94802795889039c442ea09c05aea505cd79a1b69d07b4a"
+TREE_ROOT = "3cc3f3db243daa805a4ebc086e0d3849a021f1cc9ea4e156431efba3589b5848"
+STATE_ROOT = "0eeffb45775331aea96cf2c63d44a8eed71c168323a0282baa954f8ad9b8b39a"
+BLOCK_HASH = "46e475eebf8b575b9c7cab37269b8b852894e5fea19dafb0b77ce2a2dd741c26"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
