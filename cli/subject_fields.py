@@ -15,11 +15,13 @@ from cli.prompts import Prompter
 from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SourceField, SubjectKind
 from node.gateway.drafting import subject_checks
 from node.gateway.sources.config import load_sources
+from node.gateway.sources.files import FileSource
 from node.gateway.sources.number_columns import (
     count_cells,
     find_column_refusal,
     iter_malformed_cells,
 )
+from node.gateway.sources.sql import SqlSource
 
 _KINDS = ("resident", "local", "none")
 
@@ -57,6 +59,11 @@ def list_malformed_cells(
         if source is None:
             remedy = f"Use one of: {' '.join(sources.datasets)}"
             raise CommandError(f"{config.file} has no source for {dataset}", remedy)
+        if not isinstance(source, SqlSource | FileSource):
+            raise CommandError(
+                f"{dataset} is an API, whose numbers cannot be listed",
+                "Check them in the system behind it.",
+            )
         fields = [SourceField(name, "text", "resident", patterns) for name in names]
         return [
             {"field": field.name, "value": value}
@@ -117,6 +124,12 @@ class SubjectQuestions:
                 self.answered.add(subject_checks.describe_primary_choice(primary, name))
                 if name not in further:
                     primary = self._choose_primary(local=primary, resident=name)
+        if set(kinds.values()) == {"local"} and self._patterns:
+            error_console.print(
+                "residents will not see lookups in this table; if a field holds their "
+                f"{self._title}, start again with --subject-kind FIELD=resident",
+                markup=False,
+            )
         for name in kinds:
             self._fields[name] |= {"type": "text", "about": None if name == primary else name}
         self._offer |= {"subject_field": primary, "subject_kinds": kinds}
@@ -137,7 +150,7 @@ class SubjectQuestions:
             accepted: The value of --accept-malformed.
         """
         total = sum(self._count_malformed(field) for field in self.list_fields() if field.patterns)
-        self._offer["accepted_malformed"] = total
+        self._offer["accepted_malformed"] = max(total, accepted)
         if total <= accepted:
             return
         problem = f"lookups would not find the rows with a malformed {self._title}: {total}"
@@ -145,9 +158,9 @@ class SubjectQuestions:
         if self._prompter.takes_defaults or not self._prompter.confirm(question, default=False):
             raise CommandError(
                 f"nothing was published: {problem}",
-                "Correct them, or declare them with --spelling or --null-values. To publish now, "
-                f"pass --accept-malformed {total}; `concordat dataset list-malformed` then lists "
-                "them all.",
+                "Correct them, or declare them with --spelling or --null-values. If the field "
+                "holds another number, declare it as local. To publish now, pass "
+                f"--accept-malformed {total}; `concordat dataset list-malformed` then lists them.",
             )
 
     def _count_malformed(self, field: SourceField) -> int:

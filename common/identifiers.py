@@ -1,7 +1,8 @@
 """Converts between a resident number's official spelling and the spellings of other systems.
 
 Queries, tags and consents have only the official spelling (`contracts.resident_number`). Sources,
-services and identity providers may have others, and this module is the only one that accepts them.
+services and identity providers may have others, and this module defines which are accepted.
+For exports, `node.gateway.sources.casts` translates `NumberFormat.parse` to SQL.
 """
 
 import re
@@ -94,15 +95,24 @@ class NumberFormat:
         return None
 
 
-def identify(field: SourceField, value: str) -> str:
-    """Return the identifier to tag for a subject field's value in a row, a call or a report."""
+def derive_identifier(field: SourceField, value: str) -> str:
+    """Return the identifier to tag for a subject field's value in a row."""
     if field.subject_kind == "resident":
         return NumberFormat(field.patterns).parse(value) or UNREADABLE_PREFIX + value
     return to_identifier(field, normalize_text(value))
 
 
+def derive_forwarded_identifier(field: SourceField, value: str) -> str:
+    """Like `derive_identifier`, for a value in a service call or in a gateway's report."""
+    number_format = NumberFormat(field.patterns)
+    if value.isdigit() and number_format.parse(value) is None:
+        # A service that reads an integer ignores surplus zeros, so they must not hide the call.
+        value = number_format.parse(value.lstrip("0")) or value
+    return derive_identifier(field, value)
+
+
 def remove_prefix(identifier: str) -> str:
-    """Return the number in a result of `identify`."""
+    """Return the number in a result of `derive_identifier`."""
     return identifier.split(":", 1)[-1]
 
 

@@ -1,6 +1,6 @@
 """Validates the number for which an officer or an auditor searches (`contracts.coverage`)."""
 
-from common.identifiers import NumberFormat, identify
+from common.identifiers import NumberFormat, derive_identifier
 from contracts.catalogue import SourceField, get_dataset, get_subject_fields
 from contracts.resident_number import get_resident_number
 from contracts.state import View
@@ -23,7 +23,7 @@ def parse_searched_number(
         InvalidSearch: The resident number is malformed, or there is no such local field.
     """
     if dataset is not None:
-        return identify(_get_local_field(view, dataset, field), number)
+        return derive_identifier(_get_local_field(view, dataset, field), number)
     if field is not None:
         raise InvalidSearch("a field needs its dataset")
     declared = get_resident_number(view)

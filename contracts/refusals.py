@@ -509,9 +509,7 @@ REFUSALS: dict[str, ErrorCode] = {
         "Ask for a version of the grant with a higher limit.",
     ),
     "query-refused": InvalidRequest(
-        "The query has an unknown field or operator or a wrong type, requests a field twice, is "
-        "longer than 65,536 bytes, or matches more rows or bytes than the provider serves at "
-        "once.",
+        "The query is invalid, or it or its result is too large.",
         QueryRefused.remedy,
     ),
 }

@@ -81,7 +81,7 @@ class Access(NamedTuple):
 
 
 @dataclass(slots=True)
-class Coverage:
+class ProviderResult:
     """How far one provider's accesses are known.
 
     Attributes:
@@ -143,12 +143,12 @@ class SubjectAudit:
         )
         self._terms = {row[:2]: row[2:] for row in mirror.database.query(_TERMS_SQL).rows}
         self._accesses: dict[bytes, Access] = {}
-        self._coverage: list[Coverage] = []
+        self._coverage: list[ProviderResult] = []
 
     def add(self, responses: Sequence[SubjectAccesses], url: str) -> None:
         """Verify one provider's responses, and add their accesses.
 
-        Faults are recorded in its `Coverage`.
+        Faults are recorded in its `ProviderResult`.
 
         Args:
             responses: One per period, and at least one.
@@ -156,7 +156,7 @@ class SubjectAudit:
         """
         provider = responses[0].provider
         stored = get_provider_periods(self._view, provider)
-        coverage = Coverage(provider, answered=True, expired_until_ms=stored.expired_until_ms)
+        coverage = ProviderResult(provider, answered=True, expired_until_ms=stored.expired_until_ms)
         self._coverage.append(coverage)
         by_period = {response.period: response for response in responses}
         is_valid = True
@@ -172,12 +172,12 @@ class SubjectAudit:
             coverage.proven_until_ms, coverage.is_finding = None, True
             coverage.gaps.append(f"these responses came from {url}")
 
-    def list_coverage(self) -> list[Coverage]:
+    def list_coverage(self) -> list[ProviderResult]:
         """Return the coverage of each response, and of the other providers of personal data."""
         providers = {each.publisher for each in self._datasets.values() if each.subject_field}
         retained = list_retained_periods(self._mirror)
         return self._coverage + [
-            Coverage(
+            ProviderResult(
                 name,
                 False,
                 gaps=["its accesses are missing"] if retained.get(name) else [],
@@ -202,7 +202,7 @@ class SubjectAudit:
         return (value for _, value in self._mirror.ledger.scan(start, prefix_end(start)))
 
     def _add_period(
-        self, coverage: Coverage, period: Period, response: SubjectAccesses | None
+        self, coverage: ProviderResult, period: Period, response: SubjectAccesses | None
     ) -> list[str]:
         """Add a period's accesses and return its gaps, or raise if the response is false."""
         provider = coverage.provider
@@ -235,7 +235,7 @@ class SubjectAudit:
             if self._now_ms < get_due_ms(view, grant, period.number if key is None else key.period):
                 raise ProofMismatch("access log", "it hides a period that cannot have expired")
 
-    def _explain_missing_log(self, coverage: Coverage, period: Period) -> list[str]:
+    def _explain_missing_log(self, coverage: ProviderResult, period: Period) -> list[str]:
         if period.indexed_until_ms:
             return ["it supplied no usage index, so nothing is proven"]
         cutoff_ms = get_cutoff_ms(self._view, self._mirror_ms)
@@ -245,7 +245,9 @@ class SubjectAudit:
             "the mirror has no usage index yet (by default, one is due daily), so nothing is proven"
         ]
 
-    def _add_log(self, coverage: Coverage, period: Period, log: VerifiableAccessLog) -> list[str]:
+    def _add_log(
+        self, coverage: ProviderResult, period: Period, log: VerifiableAccessLog
+    ) -> list[str]:
         provider, until_ms = coverage.provider, log.until_ms
         if log.period != period.number:
             raise ProofMismatch("access log", "it is that of another period")

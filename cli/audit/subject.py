@@ -9,7 +9,12 @@ from pathlib import Path
 import click
 import msgspec
 
-from audit.analysis.subject_accesses import Access, Coverage, SubjectAudit, list_retained_periods
+from audit.analysis.subject_accesses import (
+    Access,
+    ProviderResult,
+    SubjectAudit,
+    list_retained_periods,
+)
 from audit.mirror import Mirror
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import Client, connect, target_options
@@ -108,7 +113,7 @@ def subject(
     has_calls = any(row.mode == "call" for row in rows)
     verdict = INCOMPLETE
     if has_all_lookups:
-        verdict = _state_verdict(dataset, has_uncovered=bool(audit.uncovered), has_calls=has_calls)
+        verdict = _format_verdict(dataset, has_uncovered=bool(audit.uncovered), has_calls=has_calls)
     elif output.is_table:
         output.note(f"{verdict} The reasons follow the list.")
     lines = [verdict, *describe_uncovered(audit.uncovered), *failures]
@@ -151,7 +156,7 @@ def _parse_number(mirror: Mirror, number: str, dataset: str | None, field: str |
         raise CommandError(str(error), remedy) from None
 
 
-def _state_verdict(dataset: str | None, *, has_uncovered: bool, has_calls: bool) -> str:
+def _format_verdict(dataset: str | None, *, has_uncovered: bool, has_calls: bool) -> str:
     """Describe a list for which every provider has proven its part."""
     verdict = "The list is complete for these periods"
     if has_uncovered or has_calls:
@@ -209,7 +214,7 @@ def _fetch_accesses(
     ]
 
 
-def _describe(coverage: Coverage, dataset: str | None, uncovered: Iterable[str]) -> str:
+def _describe(coverage: ProviderResult, dataset: str | None, uncovered: Iterable[str]) -> str:
     if not coverage.answered:
         unused = "" if coverage.gaps else ", but the ledger shows no retained access to its data"
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."

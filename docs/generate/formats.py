@@ -337,7 +337,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "genesis formats": partial(
         describe_formats,
         "ledger.genesis:Genesis EnrolledDepartment RecordKey NodeDescription Setting "
-        "Predecessor Enrolment",
+        "ResidentNumber Predecessor Enrolment",
     ),
     "certificate formats": partial(
         describe_formats, "ledger.checkpoints", "ledger.state_tree", "ledger.tree"
@@ -392,6 +392,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.application_grants:GrantEntry",
         "contracts.catalogue:DatasetVersion",
         "contracts.issuers:Portal RegisteredIssuer Registration",
+        "contracts.resident_number:ResidentNumberState",
         "contracts.consents:Consent",
         "contracts.emergencies:UnreviewedEmergencies",
         "contracts.writes:WriteState",

@@ -93,7 +93,7 @@ def examine_source(
         return SourceCheck(refusals, [reason])
     primary = description.subject_field
     if current is None and primary and (primary, "local") in description.subject_kinds:
-        warnings += [describe_primary_choice(primary, resident) for resident in counts]
+        errors += [describe_primary_choice(primary, resident) for resident in counts]
     nested_fields = _find_nested_fields(source, fields)
     suggestions = [f"{each}: {_NESTED_ADVICE}" for each in nested_fields]
     if not mismatches:

@@ -15,7 +15,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from common.identifiers import identify
+from common.identifiers import derive_forwarded_identifier
 from contracts.access_modes import accessed_fields, find_mode_refusal
 from contracts.catalogue import Dataset, Query, ReceiptMode, get_dataset, get_subject_fields
 from contracts.exchanges import (
@@ -92,7 +92,7 @@ def convert_subjects(view: View, dataset: Dataset, exchange: Report) -> Report:
             )
         if not number.strip():
             raise ExchangeRefused("invalid-report", "subjects: an identifier is blank")
-        identifier = identify(fields[name], number)
+        identifier = derive_forwarded_identifier(fields[name], number)
         if len(identifier) > TEXT_LENGTH_MAX:
             raise ExchangeRefused("invalid-report", "subjects: an identifier is too long")
         converted.setdefault(name, []).append(identifier)

@@ -2,7 +2,7 @@
 
 import re
 
-from common.identifiers import NumberFormat, identify
+from common.identifiers import NumberFormat, derive_forwarded_identifier
 from contracts.catalogue import Dataset, SourceField, get_subject_fields
 from node.gateway.protocols.json import Number
 from node.gateway.protocols.messages import CallRefused, invalid_call
@@ -64,16 +64,9 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
             number
         ):
             raise _ambiguous_number(source)
-    return [identify_in_call(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX]
-
-
-def identify_in_call(field: SourceField, number: str) -> str:
-    """Return the identifier to tag for a result of `read_number`."""
-    number_format = NumberFormat(field.patterns)
-    if number.isdigit() and number_format.parse(number) is None:
-        # A service that reads an integer ignores surplus zeros, so they must not hide the call.
-        number = number_format.parse(number.lstrip("0")) or number
-    return identify(field, number)
+    return [
+        derive_forwarded_identifier(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX
+    ]
 
 
 def read_number(value: object) -> str:

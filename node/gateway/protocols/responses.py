@@ -6,10 +6,11 @@ is still counted in everybody's access log.
 
 from collections.abc import Iterator
 
+from common.identifiers import derive_forwarded_identifier
 from contracts.catalogue import Dataset
 from contracts.services import Operation
 from node.gateway.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
-from node.gateway.protocols.identifiers import get_subject_field, identify_in_call, read_number
+from node.gateway.protocols.identifiers import get_subject_field, read_number
 from node.gateway.protocols.json import InvalidJson, find_values
 from node.gateway.protocols.multipart import InvalidMultipart, parse_first_part
 from node.gateway.protocols.xml import InvalidXml, XmlDocument
@@ -58,7 +59,7 @@ def find_subjects(
     numbers = [
         each for each in map(read_number, values) if each and not each.endswith(_SENTENCE_ENDS)
     ]
-    return {identify_in_call(field, each) for each in numbers}, body
+    return {derive_forwarded_identifier(field, each) for each in numbers}, body
 
 
 def _find_in_json(data: bytes, content_type: str, expressions: list[str]) -> list[object]:

@@ -11,6 +11,7 @@ Reading a column blocks, and can raise SourceUnavailable or SourceDataError.
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import Literal, NamedTuple
 
@@ -57,13 +58,14 @@ def iter_malformed_cells(source: Source, field: SourceField) -> Iterator[str]:
 def resembles_resident_number(source: Source, field: SourceField, cells: Iterable[object]) -> bool:
     """Return whether most of a field's first cells that are not empty are resident numbers.
 
-    Any small integer can be padded to one, so only complete numbers count.
+    Any small integer can be padded to one, so a number may lack only one zero, and not all may.
     """
     number_format = source.get_number_format(field)
     texts = list(islice(_iter_texts(source, field, cells), SAMPLE_ROWS))
     texts = [text for text in texts if text.strip("0")]  # Registers store 0 for "unknown".
-    numbers = [text for text in texts if number_format.parse(text, pad=False)]
-    return 2 * len(numbers) > len(texts)
+    parse = partial(number_format.parse, pad=False)
+    numbers = [text for text in texts if parse(text) or parse(f"0{text}")]
+    return 2 * len(numbers) > len(texts) and any(map(parse, numbers))
 
 
 def find_column_refusal(field: SourceField, counts: CellCounts) -> str | None:

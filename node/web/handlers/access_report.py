@@ -78,9 +78,17 @@ def describe_scope(
     datasets = {f"{provider}/{each.offer.name}": each for each in view.datasets(provider)}
     if found.dataset is not None:
         title = _.localize(datasets[found.dataset])
-        return [
+        scope = [
             _("Only the register %(register)s was searched, by its own number.", register=title)
         ]
+        if len(datasets[found.dataset].subject_fields) > 1:
+            scope.append(
+                _(
+                    "Accesses and fields that are recorded under another of its numbers, such as "
+                    "an owner’s, are not listed. They need a separate report."
+                )
+            )
+        return scope
     notes = {
         "none": _(
             "Not covered: %(register)s. It uses its own numbers, which need a separate report."

@@ -25,7 +25,7 @@ from node.gateway.sources.base import Row, Source, SourceDataError, SourceUnavai
 
 pytestmark = pytest.mark.slow
 
-ANNA, SAMPLE = "SYN-0001", "SYN-TEST"
+ANNA, SAMPLE = "SYN-0001", "SYN-9999"
 DECOYS = [f"SYN-9{number:03}" for number in range(19)]
 
 

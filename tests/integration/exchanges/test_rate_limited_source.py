@@ -12,7 +12,7 @@ from node.web.handlers.problems import refusal_problem
 
 pytestmark = pytest.mark.slow
 
-ANNA, SAMPLE = "SYN-0001", "SYN-TEST"
+ANNA, SAMPLE = "SYN-0001", "SYN-9999"
 
 
 def test_429_of_a_probe_or_a_read_reaches_the_application_as_503(tmp_path: Path) -> None:

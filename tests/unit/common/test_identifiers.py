@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from common.identifiers import NumberFormat, identify, remove_prefix
+from common.identifiers import NumberFormat, derive_identifier, remove_prefix
 from contracts.catalogue import SourceField
 
 CHINA = NumberFormat(("[1-9][0-9]{16}[0-9X]",))
@@ -57,6 +57,6 @@ def test_equal_values_of_different_fields_are_different_subjects(value: str) -> 
         SourceField("a", "text", "local"),
         SourceField("b", "text", "local"),
     ]
-    identifiers = {identify(field, value) for field in fields}
+    identifiers = {derive_identifier(field, value) for field in fields}
     assert len(identifiers) == 3
     assert set(map(remove_prefix, identifiers)) == {value}

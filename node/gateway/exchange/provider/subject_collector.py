@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
-from common.identifiers import identify
+from common.identifiers import derive_identifier
 from contracts.access_modes import named_fields
 from contracts.catalogue import Query, ReceiptMode, SourceField
 from node.gateway.sources.base import Row, SourceDataError, required_fields
@@ -66,7 +66,7 @@ class SubjectCollector:
         ]
         for row in rows:
             found = [
-                (identify(field, str(row[index])), self._accessed[field.name])
+                (derive_identifier(field, str(row[index])), self._accessed[field.name])
                 for index, field in subject_columns
                 if row[index] not in (None, "")
             ]

@@ -17,6 +17,7 @@ from contracts.catalogue import (
     SubjectKind,
 )
 from contracts.grants import APPLICATIONS_MAX, Coverage, Disclosure
+from contracts.issuers import SCOPE_PATTERN
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 from contracts.services import BASE_PATH_PATTERN, OPERATIONS_MAX, Method
 from ledger.translations import LANGUAGE_TAG_PATTERN, TRANSLATIONS_MAX
@@ -47,6 +48,7 @@ PATTERN_DESCRIPTIONS = {
     r"^https://[!-~]+$": "a URL that begins with https://",
     f"^{BASE_PATH_PATTERN}$": "a path such as /api/v1, without a final slash",
     r"\S": "a string that is not blank",
+    f"^{SCOPE_PATTERN}$": "scope names separated by single spaces",
 }
 """String patterns, each with a readable description for error messages."""
 

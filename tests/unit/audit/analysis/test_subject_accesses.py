@@ -15,7 +15,7 @@ from support.access_logs import (
 from support.aged_history import quarter_of
 from support.forged_ledgers import Branch, write_store
 
-from audit.analysis.subject_accesses import Coverage, SubjectAudit
+from audit.analysis.subject_accesses import ProviderResult, SubjectAudit
 from audit.mirror import Mirror, sync_mirror
 from contracts.calendars import DAY_MS
 from contracts.usage_index_proofs import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
@@ -56,7 +56,7 @@ def audit_ada(mirror: Mirror, *responses: SubjectAccesses, now_ms: int = UNTIL_M
 def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample) -> None:
     register, mirror = sample
     audit = audit_ada(mirror, respond(register.build_log("ADA")))
-    assert audit.list_coverage() == [Coverage("health", True, UNTIL_MS)]
+    assert audit.list_coverage() == [ProviderResult("health", True, UNTIL_MS)]
     rows = audit.list_accesses()
     assert [(row.evidence, row.mode, row.fields) for row in rows[:2]] == [
         ("proven", "lookup", ("id_number", "name")),

@@ -154,3 +154,11 @@ def test_sparse_undeclared_column_is_noticed_but_small_integers_are_not(
     fields = [SourceField("id", "integer"), SourceField("v", "integer")]
     with store(location, "bigint", [None] * 1_100 + [0, 0, 999990019]) as source:
         assert list_lookalikes(source, fields, NINE_DIGITS) == fields[1:]
+
+
+def test_undeclared_column_is_noticed_although_most_numbers_lost_a_zero(
+    location: Path | str,
+) -> None:
+    fields = [SourceField("v", "integer")]
+    with store(location, "bigint", [12345672, 23456783, 999990019]) as source:
+        assert list_lookalikes(source, fields, NINE_DIGITS) == fields

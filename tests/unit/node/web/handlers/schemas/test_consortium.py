@@ -21,6 +21,7 @@ from support.in_process_cluster import bootstrap_single_node
 from cli.consortium.proposals import _print_proposal
 from common.i18n import Language
 from common.terms.proposals import LABELS, list_action_rows
+from common.terms.rows import Row
 from contracts import membership
 from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
@@ -215,7 +216,7 @@ def test_setting_is_shown_unrounded_beside_its_current_value() -> None:
     action = action_to_json(membership.ChangeSetting("rules-notice-ms", 49 * 3_600_000))
     current = {"settings": {"rules-notice-ms": 48 * 3_600_000}}
     row = list_action_rows(Language("en"), action, current)[-1]
-    assert row == ("Value", "2 days 1 hour", ("Until now: 2 days",))
+    assert row == Row("Value", "2 days 1 hour", ("Until now: 2 days",))
 
 
 def test_page_offers_repeat_vote_once_proposal_has_enough_votes(
