@@ -118,11 +118,22 @@ class IndexBuilder:
     They raise `RpcError` or `PeerUnavailable` if a node of the provider fails, `Malformed` if its
     response is invalid, and `Unavailable` if this node is stopping or cannot access the store.
 
+    Args:
+        responded_s: When each node last returned tags, on the monotonic clock. A department's
+            builders share it, because the tags that one of them fetches save the others a call.
+
     Attributes:
         priority_requested: An event that is set within `prioritized`.
     """
 
-    def __init__(self, node: Node, department: str, vault: Vault, stores: IndexStores) -> None:
+    def __init__(
+        self,
+        node: Node,
+        department: str,
+        vault: Vault,
+        stores: IndexStores,
+        responded_s: dict[bytes, float],
+    ) -> None:
         self._node = node
         self._department = department
         self._vault = vault
@@ -132,6 +143,7 @@ class IndexBuilder:
         self._pending_calls: set[Future[bytes | None]] = set()
         self._stopping = Event()
         self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
+        self._responded_s = responded_s
         self._started_s = 0.0
         self._resumed_cpu_s = 0.0
         self._priority_requests = 0
@@ -294,6 +306,7 @@ class IndexBuilder:
                 ids = b"".join(exchange_ids[position] for position in missing)
                 response = self.call(node_id, provider, OPEN_TAGS_METHOD, period, ids)
                 self._outages_s.pop(node_id, None)
+                self._responded_s[node_id] = time.monotonic()
                 if response is None:
                     break
                 candidates = _TAGS_RESPONSE.decode(response)
@@ -323,7 +336,7 @@ class IndexBuilder:
         """Record a failed call, and return True if the node has been unreachable for too long."""
         now_s, wait_s = time.monotonic(), get_outage_wait_ms(self._node.view()) / 1000
         first_s, last_s = self._outages_s.get(node_id, (now_s, now_s))
-        if now_s - last_s > OUTAGE_GAP_S:
+        if now_s - last_s > OUTAGE_GAP_S or self._responded_s.get(node_id, last_s) > last_s:
             first_s = now_s
         self._outages_s[node_id] = (first_s, now_s)
         return now_s - first_s >= wait_s

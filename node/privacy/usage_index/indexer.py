@@ -80,7 +80,8 @@ class UsageIndexer:
         self._vault = vault
         name = author.department
         self._stores = IndexStores(directory, node.view, node.alarms)
-        self._builder = IndexBuilder(node, name, vault, self._stores)
+        create_builder = partial(IndexBuilder, node, name, vault, self._stores, responded_s={})
+        self._builder = create_builder()
         self._recounter = IndexRecounter(node, name, self._stores, self._builder, self._submit)
         self.publisher = IndexPublisher(
             node, name, vault, self._stores, self._builder, self._submit
@@ -91,7 +92,7 @@ class UsageIndexer:
             vault=vault,
             tag_keys=tag_keys,
             publisher=self.publisher,
-            create_builder=partial(IndexBuilder, node, name, vault, self._stores),
+            create_builder=create_builder,
             settled_ms=self.settled_ms,
         )
         self._poll_lock = asyncio.Lock()
