@@ -150,7 +150,7 @@ class SubjectQuestions:
             accepted: The value of --accept-malformed.
         """
         total = sum(self._count_malformed(field) for field in self.list_fields() if field.patterns)
-        self._offer["accepted_malformed"] = max(total, accepted)
+        self._offer["accepted_malformed"] = total  # so that any further one raises the alarm
         if total <= accepted:
             return
         problem = f"lookups would not find the rows with a malformed {self._title}: {total}"

@@ -239,7 +239,8 @@ class SqlSource(Source):
         available = [column.name for column in self.describe()]
         names = [find_column(name, available, source=self.name) for name in self._columns.values()]
         table = self._table_clause(names)
-        self._fetch_value(sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1))
+        select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).select_from(table)
+        self._fetch_value(select.where(sqlalchemy.false()))  # needs the privileges, but no row
 
     @contextmanager
     def scan_column(

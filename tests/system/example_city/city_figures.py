@@ -34,6 +34,7 @@ def count_requests(city: AuditedCity) -> Counter[str]:
             f"{PORTAL}/bus-pass": reads("bus-pass"),
             f"{PORTAL}/journey-planner": reads("journey"),
             "housing/social-housing": HOUSING_LOOKUPS,
+            "tax-office/vehicle-tax": 1,
             "health/demo-app": 2,
         }
     )

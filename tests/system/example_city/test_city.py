@@ -241,7 +241,8 @@ def test_investigation_identifies_the_official_and_the_victims(
 ) -> None:
     outputs = investigation.outputs
     lookups = [row for row in outputs["accesses"].split("-[ ") if "exchange_id" in row]
-    assert [re.findall(r"consumer +(\S+)", row) for row in lookups] == [["housing"]] * 2
+    consumers = [re.findall(r"consumer +(\S+)", row) for row in lookups]
+    assert consumers == [["housing"], ["tax-office"], ["housing"]]
     people = {incident.APPLICANT, *incident.VICTIMS}
     recount = rf"housing\W+{HOUSING_LOOKUPS}\W+{HOUSING_LOOKUPS}\W+{len(people)}\W+no limit"
     assert re.search(recount, outputs["provider"]) and "0 violations" in outputs["provider"]
