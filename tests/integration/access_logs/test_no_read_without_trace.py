@@ -206,7 +206,7 @@ def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
         kinds = {"code": rng.choice(["resident", "local"])}
         offers = [describe(name, **TYPES) | {"subject_kinds": kinds} for name in tables]
         for offer in offers:
-            await city.publish(offer)
+            await city.post(city.steward, "/v1/datasets", offer)  # local numbers get a warning
         for row_filter in ROW_FILTERS:
             grants = [await city.grant(o, modes=TABLE_MODES, row_filter=row_filter) for o in offers]
             differences += product(grants, await find_differences(city, grants, rng))

@@ -154,7 +154,7 @@ def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> s
         | {
             "fields": fields,
             "subject_field": "id_number",
-            "subject_kinds": {"id_number": "resident"},
+            "subject_kinds": {"id_number": "local"},
         },
         headers=headers,
     )

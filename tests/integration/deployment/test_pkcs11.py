@@ -110,7 +110,7 @@ def cluster(
         )
         with closing(sqlite3.connect(cluster["health"].folder / "p.db")) as database, database:
             database.execute("CREATE TABLE p (id_number)")
-            database.execute("INSERT INTO p VALUES ('SYN-0001')")
+            database.execute("INSERT INTO p VALUES ('P-0001')")
         source = {"kind": "sql", "dataset": "patients", "url": "sqlite:///p.db", "table": "p"}
         cluster.add_source("health", source)
         cluster.start()
@@ -170,7 +170,7 @@ def succeed(node: Department, path: str, body: Any) -> Any:
 def assert_refused(response: httpx2.Response, code: str = "signing-unavailable") -> None:
     assert response.status_code == 503 and "Retry-After" in response.headers, response.text
     assert response.json()["type"].endswith(code)
-    assert "SYN-0001" not in response.text
+    assert "P-0001" not in response.text
 
 
 def get_status(node: Department) -> Any:

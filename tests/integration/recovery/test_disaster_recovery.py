@@ -109,7 +109,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     bootstrap_cluster(made, voters=3)
     with closing(sqlite3.connect(made["transport"].folder / "p.db")) as database, database:
         database.execute("CREATE TABLE p (id_number)")
-        database.execute("INSERT INTO p VALUES ('SYN-0001')")
+        database.execute("INSERT INTO p VALUES ('P-0001')")
     source = {"kind": "sql", "dataset": "drivers", "url": "sqlite:///p.db", "table": "p"}
     made.add_source("transport", source)
     made.start()

@@ -159,7 +159,7 @@ def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunbookCluster
     try:
         with closing(sqlite3.connect(harness.health.folder / "p.db")) as database, database:
             database.execute("CREATE TABLE p (id_number)")
-            database.execute("INSERT INTO p VALUES ('SYN-0001')")
+            database.execute("INSERT INTO p VALUES ('P-0001')")
         source = {"kind": "sql", "dataset": "patients", "url": "sqlite:///p.db", "table": "p"}
         harness.cluster.add_source("health", source)
         harness.cluster.start()

@@ -213,7 +213,9 @@ def test_file_is_published_by_one_command_or_not_at_all(
     assert "--footer-lines 0" in run(*dated).output
     late = run(*dated, "--footer-lines", "0", "--type", "column_3=integer")
     assert late.exit_code == 3 and "line 1102 of the file" in late.output
-    answers = "\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nconditional\n"
+    answers = (
+        "\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nn\nconditional\n"
+    )
     assert run(*add, answers=f"{answers}n\n").exit_code == 3
     with monkeypatch.context() as patch:  # the reload succeeds, and then the user interrupts
         dry_runs = Mock(side_effect=[[], KeyboardInterrupt])

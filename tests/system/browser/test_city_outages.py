@@ -205,7 +205,8 @@ def test_steward_starts_with_her_own_grants(browser: "Browser", town: Town) -> N
         page = context.new_page()
         datasets = page.locator("td[data-is=Dataset]")
         reload_until(page, "/console/grants", "tbody tr:has-text('Social housing')")
-        assert set(datasets.all_inner_texts()) == {"Incomes", "Tenancies"}  # one as co-approver
+        # As provider, co-approver and consumer.
+        assert set(datasets.all_inner_texts()) == {"Incomes", "Tenancies", "Vehicles"}
         check_accessibility(page)
         reload_until(page, "/console/grants?scope=my-data", "tbody tr")
         [internal] = set(datasets.all_inner_texts())

@@ -688,7 +688,7 @@ def test_every_postgresql_encoding_is_as_the_node_assumes(servers: Databases) ->
         " EXCEPTION WHEN data_exception THEN RETURN NULL; END$$"
     )
     for name, charset in charsets.POSTGRESQL.items():
-        if charset is not charsets.UNICODE:
+        if charset not in (charsets.UNICODE, charsets.UNDECLARED):
             last = 0xFFFF if name == "EUC_CN" else 0xFF
             rows = database.run("SELECT try_decode(generate_series(1, %s), %s)", last, name)
             check_repertoire(charset, {character for (character,) in rows}, name)
