@@ -45,7 +45,7 @@ def test_each_access_mode_of_a_table(tmp_path: Path) -> None:
     async def scenario(pair: node_pair.Pair) -> None:
         for mode in TABLE_MODES:
             grant_id = await node_pair.create_grant(pair, modes=(mode,), fields=("born", "name"))
-            response = json.loads(await paste(pair, grant_id))
+            response = json.loads(await paste(pair, grant_id, "SYN-0001"))
             assert ("export_id" if mode == "export" else "rows") in response
 
     node_pair.run(tmp_path, scenario)
