@@ -9,7 +9,8 @@ import pytest
 from concordat_client import AsyncClient
 from support.node_pair import Pair, run
 from support.pair_servers import add_token, serve
-from support.services import PURPOSE
+from support.services import APPLICATION, PURPOSE
+from support.table_sharing import Departments, describe
 
 from audit.proofs.verify import check_proof
 
@@ -29,10 +30,19 @@ def replace_residents(folder: Path) -> None:
     with closing(sqlite3.connect(folder / "registry" / "residents.db")) as database, database:
         database.execute("DELETE FROM residents")
         database.executemany("INSERT INTO residents (id_number, name) VALUES (?, ?)", ROWS)
+    with (folder / "registry" / "node.toml").open("a") as config:
+        config.write(
+            '[sources.people]\nkind = "sql"\ndataset = "people"\n'
+            'url = "sqlite:///residents.db"\ntable = "residents"\n'
+        )
 
 
 def test_any_text_is_found_returned_replayed_and_proven(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
+        city = Departments(pair)
+        offer = describe(id_number="text", name="text") | {"subject_kinds": {"id_number": "local"}}
+        await city.publish(offer)
+        grant_id = await city.grant(offer, modes=["lookup", "search"], applications=[APPLICATION])
         token, genesis = add_token(pair), tmp_path / "registry" / "genesis.json"
         async with (
             serve(pair, token) as http,
@@ -40,7 +50,7 @@ def test_any_text_is_found_returned_replayed_and_proven(tmp_path: Path) -> None:
         ):
             exchange = partial(
                 client.exchange,
-                pair.grant_id.hex(),
+                grant_id,
                 purpose=PURPOSE,
                 case="case",
                 fields=["id_number", "name"],

@@ -30,7 +30,10 @@ from node.admin.dev import _submit
 OTHER_PURPOSE = "dpv:ServiceProvision"
 TABLE_REQUESTS: dict[str, tuple[str, dict[str, Any]]] = {
     "lookup": ("/v1/exchanges", {"query": {"where": {"id_number": "SYN-0001"}}}),
-    "batch": ("/v1/exchanges", {"query": {"where": {"id_number": {"in": ["SYN-0001", "X"]}}}}),
+    "batch": (
+        "/v1/exchanges",
+        {"query": {"where": {"id_number": {"in": ["SYN-0001", "SYN-9999"]}}}},
+    ),
     "search": ("/v1/exchanges", {"query": {"where": {"registered": True}, "limit": 1}}),
     "export": ("/v1/exports", {"format": "csv"}),
 }

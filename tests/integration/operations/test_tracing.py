@@ -17,7 +17,7 @@ from support.write_load import wait_for
 
 pytestmark = pytest.mark.slow
 
-PERSON, BROKEN = "canary-person", "canary-broken"
+PERSON, BROKEN = "SYN-7701", "SYN-7702"
 PARENT = "b7ad6b7169203331"
 SERVICE = "/v1/services/registry/residence"
 
@@ -190,6 +190,8 @@ def test_no_canary_reaches_the_collector_or_the_log(traffic: Traffic) -> None:
         assert needle.encode() not in traffic.raw.lower()
     logged = [json.loads(line) for line in traffic.log.splitlines() if line.startswith("{")]
     assert "canary" not in traffic.log.lower()
+    for number in (PERSON, BROKEN):
+        assert number.encode() not in traffic.raw and number not in traffic.log
     assert not [line for line in logged if "trac" in line["event"]]
 
 
