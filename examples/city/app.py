@@ -135,7 +135,14 @@ def require_official(person: Annotated[str, Depends(require_user)]) -> None:
         raise SignInRequired
 
 
-Person = Annotated[str, Depends(require_user)]
+def require_resident(person: Annotated[str, Depends(require_user)]) -> str:
+    """Return the user's card number, or raise `SignInRequired` for an official, who has none."""
+    if person == OFFICIAL:
+        raise SignInRequired
+    return person
+
+
+Person = Annotated[str, Depends(require_resident)]
 FormField = Annotated[str, Form()]
 Seen = Annotated[list[str], Form(default_factory=list)]
 

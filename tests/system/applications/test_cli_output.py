@@ -211,7 +211,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
     assert "Pass --dates" in run(*add, "--yes").output
     dated = (*add, "--yes", "--dates", "day-first")
     assert "--footer-lines 0" in run(*dated).output
-    late = run(*dated, "--footer-lines", "0", "--type", "column_3=integer")
+    late = run(*dated, "--footer-lines=0", "--type=column_3=integer", "--classification=internal")
     assert late.exit_code == 3 and "line 1102 of the file" in late.output
     answers = (
         "\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nn\nconditional\n"
