@@ -127,7 +127,7 @@ def withdraw(context: Context, body: PolicyWithdraw) -> Refusal | None:
 
 
 def has_nested_data_under_consent(view: View, grant: Grant) -> bool:
-    """Return True if a steward must judge whether the request covers persons without consent."""
+    """Return True if a steward must decide whether the request covers persons without consent."""
     request = grant.latest_request
     dataset = get_dataset(view, request.provider, request.dataset)
     assert dataset is not None, "datasets are never deleted"
