@@ -18,6 +18,7 @@ import tomlkit
 import yaml
 from support import id_tokens
 from support.cluster import Cluster
+from support.identifiers import resident
 from support.in_process_cluster import bootstrap_cluster
 from support.node_pair import PURPOSE, Pair, run
 from support.prism import Sampler, SampleRequest, run_prism
@@ -25,6 +26,7 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
 from support.write_load import has_converged, wait_for
 
+from ledger.genesis import ResidentNumber
 from node.admin.dev import write_tokens
 from node.admin.server.app import make_app
 from node.gateway.drafting.review import (
@@ -65,6 +67,7 @@ IDENTIFIERS = {"nl-brp-personen": ["burgerservicenummer"], "nl-brk": ["burgerser
 
 SECRET = "the-providers-secret"
 CREDENTIALS = {"Authorization": f"Bearer {SECRET}", "X-Api-Key": SECRET}
+BSN = ResidentNumber("BSN", ("[0-9]{9}", "SYN-[0-9]{4}"))  # the second is for the sample table
 CHILD, MOTHER, STRANGER = "999990019", "999990020", "999990032"
 
 
@@ -93,7 +96,7 @@ def build_dataset(name: str, proposal: ServiceProposal) -> dict[str, Any]:
             for field in description.fields
         ],
         "subject_field": description.subject_field,
-        "subject_kinds": {description.subject_field: "resident"},
+        "subject_kinds": dict(resident(description.subject_field)),
         "service": to_jsonable(description.service),
         "classification": "personal" if description.subject_field else "internal",
         "sharing": "conditional",
@@ -241,4 +244,10 @@ def test_parent_returned_by_population_register_sees_the_access(
             write_tokens(folder / department)
 
     with run_prism(tmp_path / "mock.json", tmp_path / "prism.log") as url:
-        run(tmp_path / "nodes", scenario, prepare=prepare, settings=EVERY_SECOND)
+        run(
+            tmp_path / "nodes",
+            scenario,
+            prepare=prepare,
+            settings=EVERY_SECOND,
+            resident_number=BSN,
+        )
