@@ -180,7 +180,10 @@ def test_recipe_gives_children_entries(run_with: Runner) -> None:
         for person in (register.CHILDLESS, register.PROTECTED, register.UNKNOWN):
             assert await find(bsn=person) == []
         child = register.CHILDREN[0]
-        assert await find(child=child, bsn=register.MOTHER) == [child]
+        # Under a row filter, the receipt's count could confirm a guess at a protected child.
+        assert await find(child=child, bsn=register.MOTHER) == "query-refused"
+        unfiltered = await city.grant(offer)
+        assert await city.where(unfiltered, "child", child=child, bsn=register.MOTHER) == [child]
 
     run_with(RECIPE, scenario)
 
