@@ -596,7 +596,11 @@ def test_binary_strings_are_refused(servers: Databases, server: str) -> None:
     binary = ["bytea"] if server == "postgresql" else ["varbinary(9)", "enum('ab') CHARSET binary"]
     for declared in binary:
         with servers[server].table([declared], [(b"ab",)]) as source:
-            check_refused(source, make_fields(id="text", c0="text"), match="c0 .* in a view")
+            fields = make_fields(id="text", c0="text")
+            if server == "mysql" and declared.startswith("enum"):  # it arrives as text there
+                check_values(source, fields, values.with_codes([("ab",)]))
+            else:
+                check_refused(source, fields, match="c0 .* in a view")
 
 
 @pytest.mark.parametrize("server", MARIADB_AND_MYSQL)
