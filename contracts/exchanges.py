@@ -194,7 +194,7 @@ class Receipt(Format, frozen=True, tag=1):
         subjects: Number of data subjects, rounded up, or 0 if unknown.
         subjects_root: Merkle root of the blinded subject tags, each with the fields about that
             subject, padded to `subjects` leaves. 32 zero bytes if the dataset has no subject field.
-        actor: Commitment to the pseudonym of the consumer's official or application.
+        actor: Commitment to the consumer's official or application, and to how the name is known.
         application: The consumer's application, which the grant names. None if a steward or My data
             made the request, or if the provider's own gateway does not state it.
     """
@@ -286,7 +286,7 @@ class ExchangeRequest(Format, frozen=True):
 
     Attributes:
         exchange_id: Derived from the grant, the serving node, `created_ms` and `nonce`.
-        actor: Commitment to the pseudonym of the requesting official or application.
+        actor: Commitment to the requesting official or application, and to how the name is known.
         grant_version: The current grant version as known to the consumer.
         purpose: The grant's purpose.
         fields: A subset of the granted fields, in the desired order.
@@ -638,6 +638,19 @@ def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -
 BLINDING_BYTES = 32
 
 Role = Literal["request", "response", "case", "actor", "subject", "consent", "write"]
+
+ActorKind = Literal["authenticated", "named", "application"]
+"""How a node knows who made a request.
+
+- `authenticated`: an official used her own token, and the name is that token's.
+- `named`: an application or a gateway stated the name. The node has not verified it.
+- `application`: it named nobody. The name is that of its token, or empty in a gateway's report.
+"""
+
+
+def encode_actor(kind: ActorKind, name: str) -> bytes:
+    """Encode the content of an `actor` commitment, so that no name can pass for another kind."""
+    return encode((kind, name))
 
 
 def commitment(first_ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bytes:

@@ -21,6 +21,7 @@ from contracts.exchanges import (
     Receipt,
     Role,
     build_acknowledgement,
+    encode_actor,
     response_commitment,
     verify_opening,
 )
@@ -184,8 +185,9 @@ def _verify_openings(
         verify(receipt.case, "case", case.blinding, case.text.encode())
         facts["case"] = case.text
     if official := openings.official:
-        verify(receipt.actor, "actor", official.blinding, official.text.encode())
-        facts["official"] = official.text
+        content = encode_actor(official.kind, official.name)
+        verify(receipt.actor, "actor", official.blinding, content)
+        facts["official"] = {"kind": official.kind, "name": official.name}
     return facts
 
 
@@ -220,6 +222,18 @@ def _quote(text: str | None) -> str:
     return "not disclosed in this file" if text is None else json.dumps(text, ensure_ascii=False)
 
 
+def _describe_official(official: dict[str, str] | None) -> str:
+    """Describe who acted. The kind comes first, because an application chooses the name."""
+    if official is None:
+        return f"Official: {_quote(None)}."
+    name = _quote(official["name"])
+    if official["kind"] == "authenticated":
+        return f"Official, authenticated by the node: {name}."
+    if official["kind"] == "named":
+        return f"Official, named by an application: {name}."
+    return f"No official named. Application's token: {name}."
+
+
 def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
     provider, consumer, time = facts["provider"], facts["consumer"], format_time(facts["time_ms"])
     dataset = f"{_quote(facts['title'])} ({provider}/{facts['dataset']})"
@@ -248,7 +262,8 @@ def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
     yield f"{kind} {facts['grant_id']}, version {facts['version']}, was in force."
     yield f"Purpose: {explain_term(facts['purpose'], facts['description'])}."
     yield f"Legal basis: {explain_term(facts['legal_basis'], facts['legal_reference'])}."
-    yield f"Case: {_quote(facts['case'])}. Official: {_quote(facts['official'])}."
+    yield f"Case: {_quote(facts['case'])}."
+    yield _describe_official(facts["official"])
     if facts["application"]:
         yield f"The application {facts['application']} requested it."
     if facts["fields"]:

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypeAlias, TypeVar
 import msgspec
 from msgspec import Meta
 
+from contracts.exchanges import ActorKind
 from ledger.checkpoints import SIGNERS_MAX
 from ledger.codec import check_file_kind
 from ledger.errors import LedgerError, NewerFormatVersion
@@ -341,6 +342,20 @@ class OpenedText(JsonObject, frozen=True):
     blinding: Hash
 
 
+class OpenedActor(JsonObject, frozen=True):
+    """The opening of a commitment to who made a request.
+
+    Attributes:
+        kind: Whether the node authenticated an official, an application named one, or an
+            application named nobody.
+        name: The name that the application stated, or else that of the token.
+    """
+
+    kind: ActorKind
+    name: str
+    blinding: Hash
+
+
 class OpenedRequest(JsonObject, frozen=True):
     """The opening of a commitment to the requested fields and to the query or call, as JSON."""
 
@@ -372,7 +387,7 @@ class BundleOpenings(JsonObject, frozen=True):
 
     request: OpenedRequest | None = None
     case: OpenedText | None = None
-    official: OpenedText | None = None
+    official: OpenedActor | None = None
     call: OpenedText | None = None
     response: OpenedResponse | None = None
 

@@ -26,6 +26,7 @@ from contracts import exchanges
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
+from contracts.exchanges import encode_actor
 from contracts.governance import Ballot, Propose
 from contracts.grants import GrantApprove, GrantDecision, GrantRequest, get_grant
 from contracts.limits import Limits
@@ -560,7 +561,7 @@ class HistoryWriter:
             case=f"case-{self._history.lookups}",
             case_blinding=os.urandom(32),
             app=APPLICATION,
-            actor=APPLICATION,
+            official="",
             actor_blinding=os.urandom(32),
             subjects=SubjectProofs(tag.proof, blinding),
             **shared,
@@ -584,7 +585,9 @@ class HistoryWriter:
             subjects_root=exchanges.subjects_root(
                 self._ledger_id, served.subjects_blinding, served.subjects, count=SUBJECTS
             ),
-            actor=commit("actor", requested.actor_blinding, requested.actor.encode()),
+            actor=commit(
+                "actor", requested.actor_blinding, encode_actor("application", APPLICATION)
+            ),
             application=APPLICATION,
         )
 

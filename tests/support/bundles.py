@@ -8,7 +8,13 @@ from concordat_client.commitments import encode_rows
 from msgspec.structs import replace
 
 from audit.proofs.build import Prover
-from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
+from audit.proofs.format import (
+    BundleOpenings,
+    OpenedActor,
+    OpenedRequest,
+    OpenedResponse,
+    OpenedText,
+)
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.external_exchanges import external_exchange_id
@@ -85,7 +91,7 @@ class BundleLedger:
             ),
             commit("case", case.encode()),
             *(10, 10_000, 0, bytes(32)),
-            actor=commit("actor", "经办-7".encode()),
+            actor=commit("actor", exchanges.encode_actor("named", "经办-7")),
         )
         items = (encode(receipt),)
         line = exchanges.ReceiptLine(self.grant_id, *GRANT_TERMS, 1, 10, 10_000, items_root(items))
@@ -93,7 +99,7 @@ class BundleLedger:
         openings = BundleOpenings(
             request,
             OpenedText(case, seed),
-            OpenedText("经办-7", seed),
+            OpenedActor("named", "经办-7", seed),
             response=OpenedResponse(media_type, seed, None, chunks),
         )
         return Exchange(

@@ -33,12 +33,16 @@ function blinding(value) {
   require(bytes(value).length === 32, "damaged");
   return bytes(value);
 }
+function actorKind(value) {
+  require(["authenticated", "named", "application"].includes(value), "damaged");
+  return value;
+}
 const ITEM_PART = members(STATEMENTS.get("receipt"));
 const OPENED_TEXT = optional(members({ text: string, blinding }));
 const OPENINGS = members({
   request: optional(members({ fields: arrayOf(string), query: string, blinding })),
   case: OPENED_TEXT,
-  official: OPENED_TEXT,
+  official: optional(members({ kind: actorKind, name: string, blinding })),
   call: OPENED_TEXT,
   response: optional(members({ media_type: string, blinding, head: optional(bytes), chunks: optional(arrayOf(bytes)) })),
 });
@@ -111,7 +115,7 @@ async function verifyOpenings({ request, case: caseNumber, official, call, respo
   await open(write?.request.call, "write", call, ({ text }) => pack([terms.provider, terms.dataset, utf8.encode(text)]));
   await open(receipt.request, "request", request, ({ fields: names, query }) => pack([names, utf8.encode(query)]));
   await open(receipt.case, "case", caseNumber);
-  await open(receipt.actor, "actor", official);
+  await open(receipt.actor, "actor", official, ({ kind, name }) => pack([kind, name]));
   requirePart(!call || !request || call.text === request.query);
   requirePart(!response || (response.head !== null) === (response.media_type === CALL_MEDIA_TYPE));
   requirePart(response?.head?.length !== 0);
@@ -119,7 +123,7 @@ async function verifyOpenings({ request, case: caseNumber, official, call, respo
     fields: request?.fields ?? null,
     query: request?.query ?? call?.text ?? null,
     case: caseNumber?.text ?? null,
-    official: official?.text ?? null,
+    official: official && { kind: official.kind, name: official.name },
   };
 }
 

@@ -24,6 +24,7 @@ from contracts.exchanges import (
     Role,
     TagGroup,
     commitment,
+    encode_actor,
     group_tags,
     request_commitment,
     subjects_root,
@@ -265,12 +266,11 @@ class ReceiptPreparer:
         """
         first_ledger_id = self._node.first_ledger_id
         blinding = secrets.token_bytes(32)
+        official = exchange.official or ""
 
-        def commit(role: Role, content: str) -> bytes:
+        def commit(role: Role, content: bytes) -> bytes:
             derived = hmac.digest(blinding, role.encode(), "sha256")
-            return commitment(
-                first_ledger_id, role=role, blinding=derived, content=content.encode()
-            )
+            return commitment(first_ledger_id, role=role, blinding=derived, content=content)
 
         return ExchangeRequest(
             version=1,
@@ -278,13 +278,13 @@ class ReceiptPreparer:
             grant_id=grant.grant_id,
             exchange_id=exchange_id,
             consumer=grant.consumer,
-            actor=commit("actor", exchange.official or ""),
+            actor=commit("actor", encode_actor("named" if official else "application", official)),
             grant_version=grant.version,
             purpose=grant.request.purpose,
             fields=tuple(fields),
             query=encode_external_exchange(exchange),
             request_blinding=blinding,
-            case=commit("case", exchange.case),
+            case=commit("case", exchange.case.encode()),
             created_ms=self._node.clock.now_ms(),
             application=exchange.application,
         )

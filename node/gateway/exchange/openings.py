@@ -8,7 +8,13 @@ import json
 from collections.abc import Iterator
 
 from audit.openings import OpenedGroup, Opening, RequestOpening
-from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
+from audit.proofs.format import (
+    BundleOpenings,
+    OpenedActor,
+    OpenedRequest,
+    OpenedResponse,
+    OpenedText,
+)
 from contracts.access_modes import named_subjects
 from contracts.catalogue import (
     Dataset,
@@ -120,7 +126,7 @@ def build_bundle_openings(entry: ConsumerEntry) -> BundleOpenings:
     return BundleOpenings(
         request=OpenedRequest(entry.fields, entry.query.decode(), entry.request_blinding),
         case=OpenedText(entry.case, entry.case_blinding),
-        official=OpenedText(entry.actor, entry.actor_blinding),
+        official=OpenedActor(entry.actor_kind, entry.actor, entry.actor_blinding),
         response=OpenedResponse(media_type, entry.response_blinding, entry.head, None),
     )
 

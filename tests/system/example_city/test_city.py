@@ -246,7 +246,8 @@ def test_investigation_identifies_the_official_and_the_victims(
     people = {incident.APPLICANT, *incident.VICTIMS}
     recount = rf"housing\W+{HOUSING_LOOKUPS}\W+{HOUSING_LOOKUPS}\W+{len(people)}\W+no limit"
     assert re.search(recount, outputs["provider"]) and "0 violations" in outputs["provider"]
-    assert f'Case: "{incident.CASE}". Official: "{incident.OFFICIAL}".' in outputs["consumer"]
+    assert f'Case: "{incident.CASE}".' in outputs["consumer"]
+    assert f'named by an application: "{incident.OFFICIAL}".' in outputs["consumer"]
     assert VISITOR in outputs["consumer"]
     assert set(re.findall(r"SYN-\d+", outputs["official"])) == people
     assert outputs["official"].count("│ mode-not-granted") == len(incident.SEARCH_THRESHOLDS)

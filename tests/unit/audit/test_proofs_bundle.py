@@ -60,7 +60,8 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
         'health released data from "Clinic visits" (health/visits) to housing',
         "version 1, was in force",
         "(none)",
-        'Case: "A-1". Official: "经办-7"',
+        'Case: "A-1"',
+        'Official, named by an application: "经办-7"',
         "content matches",
         "housing acknowledged",
     ):

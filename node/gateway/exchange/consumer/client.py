@@ -28,6 +28,7 @@ from contracts.exchanges import (
     build_acknowledgement,
     commitment,
     derive_exchange_id,
+    encode_actor,
 )
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.periods import period_of
@@ -89,8 +90,8 @@ class DataRequest:
 
     Attributes:
         fields: The fields to return, or None for all granted fields.
-        actor: Name of the application's token.
-        official: Pseudonym of the person or service that acts; empty for the application itself.
+        actor: Name of the caller's token.
+        official: Pseudonym of the official whom an application names, or empty.
         id_token: ID token of a data subject who requests their access log; otherwise empty.
         application: The token's application, or None for a steward and for My data.
         access_log_period: The requested period of that access log.
@@ -577,12 +578,13 @@ class Consumer:
             case=caller.case,
             case_blinding=secrets.token_bytes(32),
             app=caller.actor,
-            actor=caller.official or caller.actor,
+            official=caller.official,
             actor_blinding=secrets.token_bytes(32),
             query=template.query,
             fields=template.fields,
             application=template.application,
         )
+        actor = encode_actor(entry.actor_kind, entry.actor)
         commit = partial(commitment, self._node.first_ledger_id)
         created_ms, nonce = self._node.clock.now_ms(), secrets.token_bytes(32)
         request = replace(
@@ -590,7 +592,7 @@ class Consumer:
             exchange_id=derive_exchange_id(
                 grant_id=template.grant_id, node_id=node_id, created_ms=created_ms, nonce=nonce
             ),
-            actor=commit(role="actor", blinding=entry.actor_blinding, content=entry.actor.encode()),
+            actor=commit(role="actor", blinding=entry.actor_blinding, content=actor),
             request_blinding=entry.request_blinding,
             case=commit(role="case", blinding=entry.case_blinding, content=entry.case.encode()),
             created_ms=created_ms,

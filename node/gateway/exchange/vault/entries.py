@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from contracts.exchanges import TagGroup
+from contracts.exchanges import ActorKind, TagGroup
 from node.gateway.exchange.messages import ReleaseHeader, SubjectProofs
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope
@@ -52,7 +52,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
 
     Attributes:
         app: Name of the requesting token.
-        actor: The same name, or an official's pseudonym.
+        official: The pseudonym that an application stated, or empty.
         subjects: Proves that the receipt has the tags of the persons whom the request names. It is
             stored as evidence; no command exports it.
         application: The token's application, or None for a steward.
@@ -65,7 +65,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     case: str
     case_blinding: bytes
     app: str
-    actor: str
+    official: str
     actor_blinding: bytes
     query: bytes
     fields: tuple[str, ...]
@@ -75,6 +75,18 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     failed: StoredFailure | None = None
     application: str | None = None
     head: bytes | None = None
+
+    @property
+    def actor(self) -> str:
+        """The name to which the receipt commits."""
+        return self.official or self.app
+
+    @property
+    def actor_kind(self) -> ActorKind:
+        """How this node knows that name. A stated name never counts as authenticated."""
+        if self.official:
+            return "named"
+        return "authenticated" if self.application is None else "application"
 
     def record_release(self, header: ReleaseHeader, *, head: bytes | None) -> None:
         """Add the openings that the provider has sent. They are not verified yet."""

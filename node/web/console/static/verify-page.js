@@ -88,7 +88,7 @@ function listBundleDetails(facts) {
     ["why", [explained(facts.purpose, facts.description)]],
     ["law", [explained(facts.legal_basis, facts.legal_reference)]],
     ["case", opened(facts.case)],
-    ["official", opened(facts.official)],
+    [facts.official ? `official-${facts.official.kind}` : "official", opened(facts.official?.name ?? null)],
     ["fields", opened(facts.fields && facts.fields.join(", "))],
     ["request", opened(facts.query)],
     ["grant-id", [element("code", facts.grant_id)]],
