@@ -5,6 +5,7 @@ with `audit.verify.verifier`. Each entry imports only from those before it.
 
 The verifiers, which decide what is valid:
 
+    attribution says whose statement a receipt is
     leaves      reads a store's leaves, and recomputes their roots
     verify/     verifies a whole ledger, from genesis to the newest certificate
     proofs/     builds and verifies self-contained proofs of single statements

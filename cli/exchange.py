@@ -169,7 +169,7 @@ def _print_exchanges(items: list[dict[str, Any]], case: str | None, actor: str |
         if all(row[name] == rows[0][name] for row in rows)
     }
     columns = [name for name in rows[0] if name not in shared]
-    print_summary(f"requested {criteria}", shared)
+    print_summary(f"requested {criteria}, as this node states", shared)
     title = format_count(len(rows), "request")
     print_table(title, columns, [[row[name] for name in columns] for row in rows])
     for failure in dict.fromkeys(

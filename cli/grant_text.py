@@ -138,9 +138,11 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
             f"at most {format_count(details['rows_at_most'], 'row')}",
             f"at most {format_count(details['size_bytes_at_most'], 'byte')}",
         ]
-    usage += [
-        f"{details[name]} {name}" for name in ("acknowledged", "voided", "denied") if details[name]
-    ]
+    usage += [f"{details[name]} {name}" for name in ("voided", "denied") if details[name]]
+    stated_usage = (
+        f"{', '.join(usage)}, as the provider states; "
+        f"{details['acknowledged']} acknowledged by the consumer"
+    )
     is_undecided = details["decided"] == details["requested"]
     return {
         "Status": f"{details['status']}, version {details['version']}",
@@ -155,7 +157,7 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
         "Decided": None if is_undecided else _format_event(details["decided"]),
         **_summarize_pending(details),
         **_summarize_emergency(details["emergency"]),
-        "Usage": ", ".join(usage),
+        "Usage": stated_usage if usage else None,
         **_summarize_retention(details["retention"]),
     }
 

@@ -12,8 +12,8 @@ DATASETS_MAX = 60
 """Maximum number of dataset rows. With more datasets, there is one row per provider instead."""
 
 _LEGEND = (
-    "Numbers are exchange counts. Darker cells have more exchanges. Visits to My data are omitted.",
-    "White: granted, but never used. Grey: no grant is currently active.",
+    "Numbers are exchanges, as their providers state them. Darker cells have more.",
+    "White: granted, but never used. Grey: no grant is active. Visits to My data are omitted.",
 )
 
 

@@ -23,6 +23,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from audit.attribution import DISPUTE_REMEDY
 from contracts.error_classes import Explanation
 from contracts.exchanges import (
     Acknowledgement,
@@ -70,8 +71,9 @@ _ASK_BOTH_PARTIES = (
 
 DISCREPANCIES: dict[str, Explanation] = {
     "unacknowledged": Explanation(
-        "The provider wrote a receipt, but the consumer did not acknowledge the exchange in time.",
-        _ASK_BOTH_PARTIES,
+        "The provider states that the consumer made a request, but the ledger has no "
+        "acknowledgement. This does not show which party is at fault.",
+        DISPUTE_REMEDY,
     ),
     "without-receipt": Explanation(
         "The consumer acknowledged an exchange that has no receipt on the ledger.",
@@ -91,7 +93,7 @@ DISCREPANCIES: dict[str, Explanation] = {
     ),
     "exchange-id-copied": Explanation(
         "Two providers wrote receipts with the same exchange id, so one of them copied it.",
-        "Run `concordat audit prove bundle` for both, and ask the consumers who requested it.",
+        DISPUTE_REMEDY,
     ),
     "acknowledged-twice": Explanation(
         "The consumer acknowledged one exchange twice.", _ASK_BOTH_PARTIES
@@ -117,7 +119,7 @@ DISCREPANCIES: dict[str, Explanation] = {
         "Run `concordat audit verify`: an honest majority rejects such a block. Ask the provider.",
     ),
     "too-many-subjects": Explanation(
-        "One exchange covered more data subjects than its grant allows in total.",
+        "A receipt states more data subjects than its grant allows in total.",
         "Ask the provider: its node should have denied the exchange before writing a receipt.",
     ),
     "subjects-unreported": Explanation(

@@ -40,6 +40,9 @@ from ledger.types import HASH_BYTES
 
 Evidence = Literal["proven", "stated", "everybody"]
 
+UNACKNOWLEDGED = "no acknowledgement"
+"""The remark on an exchange for which the mirror has only the provider's records."""
+
 _SYNC_REMEDY = "run `concordat audit sync` and ask again"
 
 _TERMS_SQL = """
@@ -51,9 +54,9 @@ _EXPORTS_SQL = """
         JOIN grant_versions USING (grant_id, version)
     WHERE mode = 'export'
 """
-_VOIDS_SQL = """
-    SELECT grant_id, exchange_id, delivered_bytes FROM outcomes
-    WHERE kind = 'void' AND exchange_id IN (SELECT unnest(string_split($ids, ',')))
+_OUTCOMES_SQL = """
+    SELECT grant_id, exchange_id, kind, delivered_bytes FROM outcomes
+    WHERE kind <> 'denial' AND exchange_id IN (SELECT unnest(string_split($ids, ',')))
 """
 
 
@@ -190,12 +193,20 @@ class SubjectAudit:
         rows = [*self._accesses.values(), *self._iter_exports()]
         rows.sort(key=lambda row: row.time_ms or 0)
         ids = ",".join(row.exchange_id or "" for row in rows)
-        voids = self._mirror.database.query(_VOIDS_SQL, {"ids": ids}).rows
-        voided = {row[:2]: "sent in part" if row[2] else "not sent" for row in voids}
-        return [
-            row._replace(remark=_join(voided.get((row.grant_id, row.exchange_id)), row.remark))
-            for row in rows
-        ] + [row for grant in self._grants.values() for row in self._iter_counts(grant)]
+        outcomes = self._mirror.database.query(_OUTCOMES_SQL, {"ids": ids}).rows
+        acknowledged, voided = set(), {}
+        for grant_id, exchange_id, kind, delivered_bytes in outcomes:
+            if kind == "void":
+                voided[grant_id, exchange_id] = "sent in part" if delivered_bytes else "not sent"
+            else:
+                acknowledged.add((grant_id, exchange_id))
+        accesses = []
+        for row in rows:
+            key = (row.grant_id, row.exchange_id)
+            missing = UNACKNOWLEDGED if row.exchange_id and key not in acknowledged else None
+            accesses.append(row._replace(remark=_join(voided.get(key), row.remark, missing)))
+        counts = [row for grant in self._grants.values() for row in self._iter_counts(grant)]
+        return accesses + counts
 
     def _scan(self, prefix: bytes) -> Iterator[bytes]:
         start = state_key(prefix)

@@ -129,8 +129,8 @@ def _describe_alert(alert: Alert, day: int) -> MonitorFinding:
         f"alert-{alert.topic}",
         alert.since_ms,
         (alert.responsible,),
-        f"{RULES[alert.topic].condition} Observed for {names.dataset or 'unknown grants'}: "
-        f"{alert.number} {comparison}.",
+        f"{RULES[alert.topic].condition} For {names.dataset or 'unknown grants'}, "
+        f"{names.provider} states {alert.number} {comparison}.",
         "Ask the department to explain, then acknowledge this finding.",
         {"grant_id": names.grant_id} if names.grant_id else {},
     )

@@ -240,6 +240,10 @@ def _to_sentences(facts: _Facts) -> Iterator[str]:
     yield from describe_uncovered(facts["uncovered"])
     if facts["from_ms"]:
         yield f"Accesses before {format_time(facts['from_ms'])} may have expired and be left out."
+    yield (
+        "This file proves what the providers recorded. It does not show whether the consumers "
+        "confirm it."
+    )
     yield from map(_format_access, facts["accesses"])
     yield from map(_format_notice, facts["notices"])
     yield "Reported exchanges, datasets without subject fields and deferred grants are not covered."
@@ -260,7 +264,7 @@ def _format_periods(facts: _Facts) -> Iterator[str]:
 
 def _format_provider(provider: _Facts) -> str:
     if not provider["until_ms"]:
-        return f"{provider['provider']}: its data was accessed, but it has no usage index yet."
+        return f"{provider['provider']} states that its data was used, but has no usage index yet."
     confirmed = ", ".join(provider["confirmed"])
     if not confirmed:
         confirmed = "nobody yet" if provider["is_whole"] else "nobody in this file"
@@ -271,7 +275,7 @@ def _format_provider(provider: _Facts) -> str:
         "It awaits an update, which may add accesses.": not provider["is_current"],
         "The person's accesses in it are missing, in whole or in part.": not provider["is_whole"],
         f"Accesses that it cannot attribute: {provider['unopened']}.": provider["unopened"],
-        f"They were made by {consumers}, and may concern this person.": consumers,
+        f"It states that {consumers} made them. They may concern this person.": consumers,
     }
     return (
         f"{provider['provider']}: usage index up to {format_time(provider['until_ms'])}, confirmed "
@@ -282,18 +286,22 @@ def _format_provider(provider: _Facts) -> str:
 def _format_access(entry: _Facts) -> str:
     count = len(entry["records"])
     when = format_time(entry["time_ms"]) + (f" ({count} times that day)" if count > 1 else "")
+    lead = f"{when}: {entry['provider']} states that"
     if entry["dataset"] == ACCESS_LOG_DATASET:
-        return f"{when}: the log of {entry['provider']} was viewed through {entry['consumer']}."
+        return f"{lead} its log was viewed through {entry['consumer']}."
     dataset = f"{entry['provider']}/{entry['dataset']}"
     purpose = explain_term(entry["purpose"], entry["description"])
     fields = ", ".join(entry["fields"]) or "none"
     if entry["mode"] == "write":
         return (
-            f"{when}: {entry['consumer']} sent data to {dataset} for {purpose}. "
-            f"The request or its response named this person. Operation: {fields}."
+            f"{lead} {entry['consumer']} sent data to {dataset} for {purpose}, "
+            f"and that the request or its response named this person. Operation: {fields}."
         )
     mode = "service call (read)" if entry["mode"] == "read" else entry["mode"]
-    return f"{when}: {mode} by {entry['consumer']} in {dataset} for {purpose}. Fields: {fields}."
+    return (
+        f"{lead} there was a {mode} by {entry['consumer']} in {dataset} for {purpose}. "
+        f"Fields: {fields}."
+    )
 
 
 def _format_notice(notice: _Facts) -> str:
@@ -311,5 +319,5 @@ def _format_notice(notice: _Facts) -> str:
     return (
         f"{notice['consumer']} {verb} {scope} of {notice['provider']}/{notice['dataset']} for "
         f"{explain_term(notice['purpose'], notice['description'])}. "
-        f"{counts} These are totals for all periods.{amended}"
+        f"{notice['provider']} states these totals for all periods. {counts}{amended}"
     )

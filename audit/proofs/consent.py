@@ -51,14 +51,16 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
         "portal": consent.given.department,
         "given_ms": consent.given.time_ms,
         "withdrawn_ms": None if withdrawn is None else withdrawn.time_ms,
+        "withdrawn_by": None if withdrawn is None else withdrawn.department,
         "deregistered_ms": deregistered_ms,
     }
+    portal = consent.given.department
     purpose = " ".join(explain_term(terms.purpose, terms.description).splitlines())
     return (
-        f"On {format_time(consent.given.time_ms)}, {consent.given.department} recorded consent "
-        f"{terms.consent_id.hex()}.",
-        f"It lets {grant.consumer} look up {', '.join(terms.fields)} in {facts['provider']}/"
-        f"{facts['dataset']} until {format_time(terms.valid_until_ms)}.",
+        f"{portal} states that a person gave consent {terms.consent_id.hex()}, and recorded it on "
+        f"{format_time(consent.given.time_ms)}.",
+        f"{portal} states that it lets {grant.consumer} look up {', '.join(terms.fields)} in "
+        f"{grant.request.dataset_name} until {format_time(terms.valid_until_ms)}. "
         f"Purpose: {escape_control_characters(purpose)}.",
         _describe_end(consent, deregistered_ms),
         "This file does not say whose consent it is.",
@@ -67,10 +69,13 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
 
 def _describe_end(consent: Consent, deregistered_ms: int | None) -> str:
     if (event := consent.withdrawn) is not None:
-        return f"It was withdrawn on {format_time(event.time_ms)}, at height {event.height}."
+        return (
+            f"{event.department} states that it was withdrawn, and recorded that on "
+            f"{format_time(event.time_ms)}, at height {event.height}."
+        )
     if deregistered_ms is not None:
         return (
             "It is no longer in force: its portal or identity provider was deregistered on "
             f"{format_time(deregistered_ms)}."
         )
-    return "It had not been withdrawn as of this proof."
+    return "The ledger has no withdrawal as of this proof."

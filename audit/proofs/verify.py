@@ -11,6 +11,9 @@
 The authors' signatures on records are verified too. The voters are trusted on two points: that a
 key belonged to its department, and that the contracts accepted a record. `concordat audit verify`
 checks both from the whole ledger.
+
+The ledger proves who signed a record, not that the record is true. A sentence about anything else,
+such as a request that only the provider's receipt mentions, therefore names who states it.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from audit.attribution import DISPUTE_REMEDY
 from audit.proofs.access_log import describe_access_log
 from audit.proofs.bundle import ContentReader, verify_bundle
 from audit.proofs.certified_view import CertifiedView, Description, verify_signed_inclusion
@@ -40,7 +44,8 @@ from audit.proofs.format import (
 )
 from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
-from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
+from contracts.exchanges import EXTERNAL_ID_SUFFIX, Receipt, ReceiptLine, Receipts, parse_item
+from contracts.grants import Grant
 from contracts.row_filters import format_row_filter
 from contracts.state import (
     index_key,
@@ -241,6 +246,7 @@ def _verify_and_describe_record(
         f"Record {record_id} is in the ledger, at leaf {part.leaf_index}.",
         f"Its kind is {header.kind}, by {header.department} (actor {header.actor}), signed with "
         f"the key {header.key.hex()} and dated {format_time(header.created_ms)}.",
+        f"Its content is the statement of {header.department}.",
     ), facts
 
 
@@ -262,12 +268,18 @@ def _verify_receipt(statement: ReceiptStatement, certified: CertifiedView) -> De
         "actor": None if item.actor is None else item.actor.hex(),
         "application": item.application,
     }
+    provider = record.header.department
+    requester = f"the application {item.application}" if item.application else "the consumer"
+    is_external = item.exchange_id.endswith(EXTERNAL_ID_SUFFIX)
     return (
-        f"Exchange {exchange_id} has a receipt by {record.header.department}: "
-        f"up to {item.rows} rows, {item.size_bytes} bytes, {item.subjects} data subjects.",
-        f"It was issued under grant {line.grant_id.hex()}, in record {record.record_id.hex()}.",
-        *([f"The application {item.application} requested it."] if item.application else []),
-        "Whether it was voided or acknowledged later is not part of this proof.",
+        f"{provider} signed a receipt for exchange {exchange_id}, in record {facts['record_id']}.",
+        f"{provider} states that {requester} made the request, under grant {facts['grant_id']}.",
+        f"{provider} states that the response had up to {item.rows} rows, {item.size_bytes} bytes "
+        f"and {item.subjects} data subjects.",
+        "This file does not show whether the consumer confirms this, or the receipt was voided.",
+        f"{provider} states that the exchange took place in another system."
+        if is_external
+        else DISPUTE_REMEDY,
     ), facts
 
 
@@ -302,6 +314,7 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
         f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
         f"{request.dataset} from {format_time(request.valid_from_ms)} "
         f"until {format_time(request.valid_until_ms)}.",
+        f"{grant.consumer} states its reasons. "
         f"Purpose: {explain_term(request.purpose, request.description)}. "
         f"Legal basis: {explain_term(request.legal_basis, request.legal_reference)}.",
         f"Access modes: {', '.join(request.modes)}. "
@@ -316,10 +329,20 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
             )
             for suspension in grant.also_suspended
         ),
-        f"Usage as of this proof: {format_count(grant.exchanges, 'exchange')}, "
-        f"at most {grant.rows} rows, at most {grant.size_bytes} bytes; "
-        f"{grant.acknowledged} acknowledged, {grant.voided} voided, {grant.denied} denied.",
+        *_describe_usage(grant),
     ), facts
+
+
+def _describe_usage(grant: Grant) -> tuple[str, str]:
+    """Describe each party's counts. No contract matches acknowledgements with their receipts."""
+    request = grant.request
+    return (
+        f"{request.provider} states that {grant.consumer} had "
+        f"{format_count(grant.exchanges, 'exchange')} with {request.dataset_name} under this "
+        f"grant: at most {grant.rows} rows, at most {grant.size_bytes} bytes; "
+        f"{grant.voided} voided, and {format_count(grant.denied, 'request')} denied.",
+        f"{grant.consumer} signed {format_count(grant.acknowledged, 'acknowledgement')}.",
+    )
 
 
 def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> Description:
@@ -368,14 +391,14 @@ def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> 
         ],
     }
     return (
-        f"These are all receipts under grant {statement.grant_id}: "
-        f"{format_count(exchanges, 'exchange')} in {format_count(len(record_lines), 'record')}, "
-        f"at most {rows} rows, at most {size_bytes} bytes.",
-        f"{grant.consumer} read {grant.request.provider}/{grant.request.dataset} under it; "
-        f"{grant.voided} of the exchanges are voided, {grant.acknowledged} acknowledged.",
+        f"These are all receipts that {grant.request.provider} signed under grant "
+        f"{statement.grant_id}: {format_count(exchanges, 'receipt')} in "
+        f"{format_count(len(record_lines), 'record')}.",
+        *_describe_usage(grant),
+        "This file does not show which receipts were acknowledged.",
         *(
-            f"Record {record.record_id.hex()}: {format_count(line.count, 'exchange')}, "
-            f"at most {line.rows} rows."
+            f"Record {record.record_id.hex()}: {grant.request.provider} states "
+            f"{format_count(line.count, 'exchange')}, at most {line.rows} rows."
             for record, line in record_lines
         ),
     ), facts
@@ -401,7 +424,8 @@ def _verify_omission(statement: OmissionStatement, certified: CertifiedView) -> 
         f"{provider} published an incorrect usage index up to {until}.",
         f"It omits exchange {facts['exchange_id']}, whose receipt {provider} signed, in "
         f"record {facts['record_id']}.",
-        "The data subject could not have found this exchange with its true time, terms and fields.",
+        "The data subject could not have found this exchange with the time, terms and fields that "
+        f"{provider} states in the receipt.",
     ), facts | {"period": statement.period, "until_ms": statement.until_ms}
 
 

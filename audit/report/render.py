@@ -11,7 +11,7 @@ from audit.mirror import Mirror
 from audit.report.content import SERIOUS_KINDS, fetch_content
 from audit.report.formatter import Formatter
 from audit.report.highlights import select_highlights
-from audit.report.sections import MARKS, SECTIONS
+from audit.report.sections import ATTRIBUTION, MARKS, SECTIONS
 from audit.report.sheets import tabulate_sections
 from audit.sql.queries import NAMED_QUERIES
 from audit.sql.time_zones import is_day_start, to_local
@@ -94,6 +94,7 @@ class CouncilReport:
             commands={name: self._format_command(name) for name in (*SECTIONS, "totals")},
             options=self._format_options(has_period=True),
             charts={"volumes": self._draw_volumes(), "flows": self._draw_flows()},
+            attribution=ATTRIBUTION,
             marks=MARKS,
             rows_max=PRINTED_ROWS_MAX,
         )
@@ -105,6 +106,7 @@ class CouncilReport:
         legend = {mark: f"{mark} {_(text)}" for mark, text in MARKS.items()}
         period = self._format_period()
         notes = [period, *self.warnings, self._explain_requests_served(), *legend.values()]
+        notes.append(_(ATTRIBUTION))
         key_figures = [(title, value) for title, value, _text in self._list_key_figures()]
         rows: list[tuple[str, Value]] = [*self._list_figures(), *key_figures, *attention]
         rows += self._list_identity()
@@ -118,6 +120,7 @@ class CouncilReport:
                 _(section.introduction if cells or name in gaps else section.empty),
                 *([gaps[name]] if name in gaps else []),
                 *(legend[mark] for mark in section.marks),
+                _(ATTRIBUTION),
                 self._format_command(name),
             ]
             headings = [_(heading) for heading in table]

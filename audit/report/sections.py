@@ -25,6 +25,9 @@ MARKS = {
     "†": N_("Also rests on the auditor's own records, so the ledger alone cannot reproduce it."),
 }
 
+ATTRIBUTION = N_("Exchanges and denials are as their providers state them.")
+"""Shown on the first page, and on every sheet of the workbook."""
+
 _NO_EXCHANGES = N_("The ledger has no receipt for an exchange in this period.")
 
 SECTIONS = {
@@ -94,7 +97,8 @@ SECTIONS = {
     "findings": Section(
         title=N_("Open findings"),
         introduction=N_(
-            "Findings that the auditor has not acknowledged. Each needs an explanation."
+            "Findings that the auditor has not acknowledged. Each needs an explanation. For a "
+            "receipt without an acknowledgement, see “Settle a dispute” in the auditing guide."
         ),
         empty=N_(
             "Receipts were reconciled and the alert rules were evaluated. No finding is open."

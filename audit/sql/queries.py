@@ -4,6 +4,7 @@
 
 from dataclasses import dataclass
 
+from audit.attribution import DISPUTE_REMEDY
 from audit.sql.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from common.error_codes import ERROR_CODES, is_failure
 from common.statistics.request_counter import INTERRUPTIONS
@@ -33,6 +34,11 @@ class NamedQuery:
     has_intervals: bool = False
     needs_openings: bool = False
     caveat: str = ""
+
+    @property
+    def reads_exchanges(self) -> bool:
+        """Whether the result rests on receipts or denials, which are the providers' statements."""
+        return any(name in self.sql for name in ("receipt", "outcomes", "exchanges", "writes"))
 
 
 ACTOR_HINT = (
@@ -294,7 +300,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
         has_period=True,
-        caveat="A service call counts as one row, whatever it returns. 0 stands for unknown.",
+        caveat="A service call counts as one row, whatever it returns. 0 stands for unknown. "
+        + DISPUTE_REMEDY,
     ),
     "activity": NamedQuery(
         "Every record that one department wrote.",

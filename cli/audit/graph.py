@@ -12,6 +12,7 @@ import networkx as nx
 from audit.analysis import graph as graphs
 from audit.analysis.heatmap import render_sharing_graph
 from audit.analysis.lineage import ExposedData, Exposure, Lineage
+from audit.attribution import RECEIPTS_NOTE
 from audit.mirror import Mirror
 from audit.sql.database import QueryResult
 from audit.sql.tables import Tables
@@ -68,12 +69,11 @@ def draw(path: Path, mirror_path: Path, output: Output) -> None:
                 lineage, title="Data sharing between departments", note=note
             )
         case ".graphml":
-            data = graphs.to_graphml(lineage) + f"\n<!-- {note} -->\n".encode()
+            data = graphs.to_graphml(lineage) + f"\n<!-- {RECEIPTS_NOTE} {note} -->\n".encode()
         case ".json":
             node_link = nx.node_link_data(graphs.build_sharing_graph(lineage), edges="edges")
-            data = json.dumps(
-                {"verified": status_json(mirror.status)} | node_link, ensure_ascii=False, indent=1
-            ).encode()
+            about = {"verified": status_json(mirror.status), "notes": [RECEIPTS_NOTE]}
+            data = json.dumps(about | node_link, ensure_ascii=False, indent=1).encode()
         case _:
             raise click.UsageError(f"{path}: write .svg, .graphml or .json")
     write_new_file(path, data)
@@ -147,4 +147,4 @@ def _print_rows(
         return ", ".join(value) if isinstance(value, tuple) else value
 
     rows = [tuple(format_cell(*cell) for cell in asdict(row).items()) for row in results]
-    print_result(output, mirror, title, QueryResult(columns, rows))
+    print_result(output, mirror, title, QueryResult(columns, rows), [RECEIPTS_NOTE])

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from audit.attribution import RECEIPTS_NOTE
 from audit.mirror import Mirror
 from audit.sql.database import Database, QueryError, QueryResult
 from audit.sql.queries import NAMED_QUERIES, NamedQuery
@@ -128,6 +129,7 @@ def query(
             _describe_period(period, zone, mirror.status.time_ms),
             mirror.database.describe_openings(parameters) if named_query.needs_openings else "",
             named_query.caveat,
+            RECEIPTS_NOTE if named_query.reads_exchanges else "",
         ]
     print_result(output, mirror, named_query.description, result, notes, zone=zone)
 

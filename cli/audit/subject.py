@@ -10,11 +10,13 @@ import click
 import msgspec
 
 from audit.analysis.subject_accesses import (
+    UNACKNOWLEDGED,
     Access,
     ProviderResult,
     SubjectAudit,
     list_retained_periods,
 )
+from audit.attribution import DISPUTE_REMEDY
 from audit.mirror import Mirror
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import Client, connect, target_options
@@ -33,7 +35,9 @@ from ledger.timestamps import format_time
 INCOMPLETE = "The list may be INCOMPLETE."
 
 LEGEND = (
-    "Evidence: proven = in the provider's usage index; stated = only the provider's word; "
+    "Each access is as its provider states it. A consumer's acknowledgement confirms the request "
+    "(of a reported exchange, only that it took place), but not under whom it is listed.",
+    "Evidence: proven = in the provider's usage index; stated = in no index; "
     "everybody = may concern anybody, and shows all granted fields.",
     "No index covers a grant while its disclosure is deferred, so its accesses are only stated.",
     "Exchanges outside the nodes appear only if a gateway reported them.",
@@ -118,6 +122,8 @@ def subject(
         output.note(f"{verdict} The reasons follow the list.")
     lines = [verdict, *describe_uncovered(audit.uncovered), *failures]
     lines += (_describe(each, dataset, audit.uncovered) for each in coverage)
+    if any(UNACKNOWLEDGED in row.remark for row in rows):
+        lines.append(DISPUTE_REMEDY)
     lines += (*LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
     extra = {

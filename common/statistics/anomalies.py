@@ -93,7 +93,7 @@ RULES: Mapping[Topic, Rule] = {
         f"At least {MISSING_MIN} exchanges in a day, and at least one in {MISSING_ONE_IN}, are "
         "still unacknowledged after an hour.",
         "A node normally acknowledges each exchange within seconds. Without an acknowledgement "
-        "there is no proof that the data arrived, or where.",
+        "a receipt is only the provider's statement, and either party may be the cause.",
     ),
 }
 """The alert rules by topic."""
@@ -150,7 +150,9 @@ class Alert(NamedTuple):
 
     @property
     def responsible(self) -> str:
-        """The department that should explain: the consumer or, without a grant, the provider."""
+        """The department to ask first: the consumer or, if none is confirmed, the provider."""
+        if self.topic == "unconfirmed":
+            return self.grant.provider  # it has the signed requests, if there were any
         return self.grant.consumer or self.grant.provider
 
 

@@ -78,7 +78,7 @@ METRICS = {
         Metric(
             "served",
             N_("Requests served"),
-            N_("Requests for data and service calls that were answered, and completed writes."),
+            N_("Answered requests and calls, and completed writes, as their providers state them."),
             N_("Voided receipts and residents’ visits to My data do not count."),
             lambda totals: totals.served,
         ),

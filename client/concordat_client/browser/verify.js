@@ -478,6 +478,7 @@ export const CHECKS = {
     return {
       ...terms, consumer, provider: request.provider, dataset: request.dataset, portal: consent.given.department,
       given_ms: consent.given.time_ms, withdrawn_ms: consent.withdrawn?.time_ms ?? null,
+      withdrawn_by: consent.withdrawn?.department ?? null,
       deregistered_ms: registration.ended_ms,
     };
   },

@@ -165,7 +165,7 @@ def _describe(
 
 def _list_notes(view: LedgerView, provider: str, _: Language, *, now_ms: int) -> list[str]:
     return [
-        _("Accesses by other departments to data held by %(name)s, as of %(time)s.")
+        _("%(name)s states that other departments accessed its data as listed, as of %(time)s.")
         % {"name": get_department_title(view, provider, _), "time": format_time(now_ms)},
         _(
             "Accesses whose retention period has ended, or whose disclosure is deferred by law, "

@@ -120,6 +120,13 @@ class ListedExchange(NamedTuple):
             return "reported"
         return "unconfirmed" if is_search_complete else "unknown"
 
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether only the consumer's request signature could confirm that it asked."""
+        if not isinstance(self.item, Receipt) or self.item.exchange_id.endswith(EXTERNAL_ID_SUFFIX):
+            return False
+        return self.follow_ups.acknowledgement is None or self.status == "disputed"
+
 
 class ExchangeList(NamedTuple):
     """One page. `older` is the position before which the next one starts, or None at the end."""

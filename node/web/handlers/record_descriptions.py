@@ -1,7 +1,8 @@
 """Describes records: as one plain sentence for people, and as JSON for the API.
 
 A sentence claims no more than its record. A receipt, for example, does not show that data was
-released. Departments and datasets appear under their current titles, which are not signed.
+released, and is only the provider's statement that the consumer asked. Departments and datasets
+appear under their current titles, which are not signed.
 """
 
 from collections.abc import Callable
@@ -68,8 +69,8 @@ SENTENCES = {
     "grant.permit/amendment": N_("%(by)s’s policy approved an amendment by %(who)s for %(what)s."),
     "grant.forbid": N_("%(by)s’s policy refused the request by %(who)s for %(what)s."),
     "grant.forbid/amendment": N_("%(by)s’s policy refused an amendment by %(who)s for %(what)s."),
-    "consent.give": N_("%(by)s recorded a person’s consent to lookups by %(who)s in %(what)s."),
-    "consent.withdraw": N_("%(by)s recorded the withdrawal of a consent."),
+    "consent.give": N_("%(by)s states that a person consented to lookups by %(who)s in %(what)s."),
+    "consent.withdraw": N_("%(by)s states that a consent was withdrawn."),
     "policy.publish": N_("%(by)s published an approval policy for %(what)s."),
     "policy.withdraw": N_("%(by)s withdrew its approval policy for %(what)s."),
     "emergency.start": N_("%(by)s declared an emergency and requested access to %(what)s."),
@@ -91,14 +92,20 @@ SENTENCES = {
     "retention.destroyed": N_(
         "%(by)s stated that a node has destroyed its expired details of exchanges."
     ),
-    "exchange.receipts": N_("%(by)s issued receipts for %(requests)s %(grants)s."),
+    "exchange.receipts": N_("%(by)s states that it accepted %(requests)s %(grants)s."),
     "exchange.acknowledgements": N_("%(by)s acknowledged %(requests)s %(grants)s."),
-    "exchange.denials": N_("%(by)s denied or could not serve %(requests)s %(grants)s."),
-    "exchange.voids": N_("%(by)s reported a failed delivery for %(requests)s %(grants)s."),
-    "write.request": N_("%(by)s recorded a write request by %(who)s to %(what)s."),
-    "write.outcome": N_("%(by)s does not know the outcome of a write by %(who)s to %(what)s."),
-    "write.outcome/completed": N_("%(by)s recorded a write by %(who)s to %(what)s as completed."),
-    "write.outcome/rejected": N_("%(by)s recorded a write by %(who)s to %(what)s as rejected."),
+    "exchange.denials": N_(
+        "%(by)s states that it denied or could not serve %(requests)s %(grants)s."
+    ),
+    "exchange.voids": N_("%(by)s states that delivery failed for %(requests)s %(grants)s."),
+    "write.request": N_("%(by)s states that %(who)s requested a write to %(what)s."),
+    "write.outcome": N_(
+        "%(by)s states that a write by %(who)s to %(what)s has an unknown outcome."
+    ),
+    "write.outcome/completed": N_(
+        "%(by)s states that a write by %(who)s to %(what)s was completed."
+    ),
+    "write.outcome/rejected": N_("%(by)s states that a write by %(who)s to %(what)s was rejected."),
 }
 """The sentence for each record kind. A key "kind/variant" takes precedence (see `VARIANTS`).
 

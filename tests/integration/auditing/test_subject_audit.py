@@ -111,6 +111,7 @@ def test_auditor_lists_accesses_to_one_person_and_learns_of_nobody_else(
         assert [row["exchange_id"] for row in result["rows"] if "deferred" in row["remark"]] == [
             hers[1]
         ]
+        assert "no acknowledgement" not in result["rows"][0]["remark"]
         code, result = await audit(auditor, url, "http://127.0.0.1:1")
         assert code == ExitCode.UNCONFIRMED and "127.0.0.1:1 did not" in result["failures"][0]
 

@@ -138,6 +138,7 @@ def test_grant_page_lists_exchanges_with_valid_proofs(
             assert "Denied" in denial.text_content()
             for row, exchange_id in zip((first, second), served, strict=True):
                 assert exchange_id[:8] in row.text_content() and "Received" in row.text_content()
+                assert "states that" not in row.text_content()
             for row, proven in ((first, served[0]), (denial, "exchange.denials")):
                 [url] = row.xpath(".//a[@download]/@href")
                 assert row.xpath(".//button/@data-proof") == [url]
@@ -159,7 +160,7 @@ def test_receipts_without_acknowledgement_are_not_shown_as_received(
         assert record is not None
         receipt = Receipt(zero, zero, zero, zero, 10, 0, 0, zero)
         cases = {
-            "Delivery not confirmed": (receipt, FollowUps()),
+            "Not acknowledged": (receipt, FollowUps()),
             "Delivery unknown": (receipt, FollowUps(is_search_complete=False)),
             "not sent": (
                 receipt,
@@ -183,6 +184,8 @@ def test_receipts_without_acknowledgement_are_not_shown_as_received(
                 page = await load(visit, f"/console/exchanges?grant={pair.grant_id.hex()}")
                 texts = [row.text_content().lower() for row in page.xpath(ROWS)]
                 assert sum(label.lower() in text for text in texts) == len(listed)
+                assert all(("states that it received" in text) == bool(item) for text in texts)
+                assert ("Settle a dispute" in page.text_content()) == bool(item)
 
     run(tmp_path, scenario)
 

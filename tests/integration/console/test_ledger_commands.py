@@ -40,7 +40,7 @@ def invoke(node: DevConsortium, command: str, *, exit_code: int = 0) -> Result:
 def test_log_lists_the_newest_record_first(node: DevConsortium) -> None:
     _, record_id = look_up(node)
     text = invoke(node, "ledger log --kind exchange.receipts -n 2").stdout
-    assert text.startswith(f"record {record_id}\n") and text.count("issued receipts for 1 ") == 2
+    assert text.startswith(f"record {record_id}\n") and text.count("states that it accepted ") == 2
 
 
 def test_log_filters_by_author_and_group_of_kinds(node: DevConsortium) -> None:

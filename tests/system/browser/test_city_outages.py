@@ -172,7 +172,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
 
     page.goto(f"{town['housing'].url}/verify")
     page.locator("#file").set_input_files(download.value.path())
-    expect(page.locator("#result")).to_contain_text("Office sent data to Cloud Valley Hotel")
+    expect(page.locator("#result")).to_contain_text("Hotel states that City Services Office sent")
 
 
 def test_access_report_does_not_call_the_sender_of_a_write_its_recipient(

@@ -123,6 +123,7 @@ def test_subject_verifies_access_and_finds_whom_to_contact(site: MyDataSite) -> 
     assert find_accessibility_violations(page) == []
 
     open_newest_access(page)
+    expect(page.locator(".head")).to_contain_text(f"{TITLES['civil-affairs']} states that")
     expect(page.locator(".facts")).to_contain_text("full name")
     assert find_accessibility_violations(page) == []
     expect(page.locator(".facts")).to_contain_text("H-18")

@@ -28,7 +28,9 @@ def proofs(node: DevConsortium) -> dict[str, bytes]:
         return {
             "may read": client.prove_grant(node.grant_id),
             "recorded this on the ledger": client.prove_record(answer.receipt_record),
-            "recorded a receipt": client.prove_receipt(answer.receipt_record, answer.exchange_id),
+            "states that it received": client.prove_receipt(
+                answer.receipt_record, answer.exchange_id
+            ),
         }
 
 

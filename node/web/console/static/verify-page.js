@@ -134,6 +134,7 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
     unopened,
     consumers,
     uncounted: whole.some((provider) => !provider.confirmed.length),
+    stated: true,
     scope: true,
   };
   const names = Object.keys(applies).filter((name) => applies[name]);
@@ -178,7 +179,7 @@ function summarizeConsent(facts) {
   else if (facts.deregistered_ms !== null) status = "consent-ended";
   return [
     ["consent", status, "consent-anonymous"],
-    { ...parties, ...terms, given, withdrawn, deregistered, until: formatDate(facts.valid_until_ms - 1) },
+    { ...parties, ...terms, given, withdrawn, by: title(facts.withdrawn_by), deregistered, until: formatDate(facts.valid_until_ms - 1) },
   ];
 }
 
@@ -189,7 +190,7 @@ function summarize({ kind, facts, time_ms: time }) {
   if (kind === "consent") return summarizeConsent(facts);
   if (kind === "record") {
     const created = formatDateTime(facts.created_ms);
-    return [["record"], { by: title(facts.department), kind: label(facts.record_kind), created }];
+    return [["record", "record-author"], { by: title(facts.department), kind: label(facts.record_kind), created }];
   }
   if (kind === "receipt") {
     const rows = new Intl.NumberFormat(language).format(facts.rows);
@@ -198,7 +199,7 @@ function summarize({ kind, facts, time_ms: time }) {
   const { request, consumer, status } = facts;
   const ended = status === "approved" && request.valid_until_ms <= time;
   return [
-    [`grant-${ended ? "ended" : status}`],
+    [`grant-${ended ? "ended" : status}`, "grant-reasons"],
     {
       consumer: title(consumer),
       provider: title(request.provider),

@@ -44,7 +44,7 @@ OUTCOME_LABELS = {
     "denied": N_("Denied"),
     "failed": N_("Reported failures"),
     "receipts": N_("All receipts"),
-    "unconfirmed": N_("Delivery not confirmed"),
+    "unconfirmed": N_("Not acknowledged"),
     "exports": N_("Only exports"),
 }
 

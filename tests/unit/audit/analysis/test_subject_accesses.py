@@ -67,6 +67,7 @@ def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample)
         ("everybody", "search", "2 in total"),
     ]
     assert rows[0].exchange_id == bytes(32).hex()
+    assert [row.remark.endswith("no acknowledgement") for row in rows] == [True] * 3 + [False]
     assert rows[0].purpose.startswith("purpose 0; ") and "dpv:" not in rows[0].purpose + rows[0].law
 
 

@@ -161,6 +161,7 @@ def test_unacknowledged_responses_trigger_alert_after_one_hour() -> None:
     assert alert == Alert(
         "unconfirmed", LINE, (NOW - 2) * HOUR_MS, MISSING_MIN, 20, 20 * MISSING_MIN
     )
+    assert alert.responsible == "registry", "the consumer may never have asked"
     one_less = replace(given, settled=given.settled + 1)
     more = replace(given, exchanges=40 * MISSING_MIN, settled=39 * MISSING_MIN)
     for hours in ({NOW: given}, {NOW - 1: given}, {NOW - 2: one_less}, {NOW - 2: more}):

@@ -46,6 +46,12 @@ def test_sentences_differ_and_variants_have_the_placeholders_of_their_kind(langu
         assert set(re.findall(r"%\(\w+\)", text)) == set(re.findall(r"%\(\w+\)", SENTENCES[kind]))
 
 
+def test_records_about_another_partys_request_are_their_authors_statements() -> None:
+    for key, text in SENTENCES.items():
+        if key.startswith(("exchange.", "write.", "consent.")):
+            assert text.startswith("%(by)s states that") == (key != "exchange.acknowledgements")
+
+
 def test_denial_under_an_unknown_grant_says_so(ledger: Any) -> None:
     known, unknown = summarize(ledger, "exchange.denials")
     assert " not serve 2 data requests by " in known
