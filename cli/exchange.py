@@ -27,6 +27,12 @@ from contracts.row_filters import NULL_KEYWORDS
 from contracts.text_formatting import format_count
 from ledger.timestamps import format_time
 
+_ACTOR_KINDS = {
+    "authenticated": "authenticated by the node",
+    "named": "named by the application",
+    "application": "no official named",
+}
+
 
 @click.group(
     cls=SectionedGroup,
@@ -48,7 +54,7 @@ def exchange() -> None:
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
-@click.option("--actor", help="Pseudonym of the acting official or application.")
+@click.option("--actor", help="Pseudonym of the acting official. Only with an app token.")
 @click.option(
     "--where",
     multiple=True,
@@ -165,7 +171,7 @@ def _print_exchanges(items: list[dict[str, Any]], case: str | None, actor: str |
     # Values that all requests share are printed once, so that the table shows what differs.
     shared = {
         name: rows[0][name]
-        for name in ("case", "actor", "application", "dataset", "fields", "grant")
+        for name in ("case", "identity", "actor", "application", "dataset", "fields", "grant")
         if all(row[name] == rows[0][name] for row in rows)
     }
     columns = [name for name in rows[0] if name not in shared]
@@ -186,6 +192,7 @@ def _describe_exchange(item: dict[str, Any]) -> dict[str, str]:
         "time": format_time(item["time_ms"]),
         "outcome": failure["code"] if failure else f"received, height {item['height']}",
         "case": item["case"],
+        "identity": _ACTOR_KINDS[item["actor_kind"]],
         "actor": item["actor"],
         "application": item["application"] or "",
         "dataset": item["dataset"],

@@ -56,7 +56,7 @@ STAGE_LABELS = {
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
-@click.option("--actor", help="Pseudonym of the acting official or application.")
+@click.option("--actor", help="Pseudonym of the acting official. Only with an app token.")
 @click.option("--field", "names", multiple=True, help="Export only this field of the grant.")
 @click.option(
     "--file-format",

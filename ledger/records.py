@@ -42,6 +42,9 @@ Nonce = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Kind = Annotated[str, Meta(pattern=r"\A[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}\Z")]
 Actor = Annotated[str, Meta(min_length=1, max_length=128)]
 
+OFFLINE_ACTOR = "offline signer"
+"""The actor of a record that is signed outside a node, where no token identifies the person."""
+
 
 class AttachmentRef(Format, frozen=True):
     """A record header's reference to its attachment.

@@ -23,7 +23,7 @@ from contracts.periods import CLOCK_JUMP_MS_MAX
 from ledger.codec import Format, encode
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey
-from ledger.records import RecordHeader, assemble_record
+from ledger.records import OFFLINE_ACTOR, RecordHeader, assemble_record
 from ledger.statements import record_statement
 from node.errors import KeysLost, NodeError
 
@@ -32,9 +32,6 @@ VALIDITY_MS = 120_000
 
 The record is submitted immediately. If it is refused, any member can resubmit it until it expires.
 """
-
-ACTOR = "delegate"
-"""The actor in locally signed records. There is no token that would identify the person."""
 
 
 def sign_record(
@@ -86,7 +83,7 @@ def sign_record(
         ledger_id=ledger_id,
         kind=kind,
         department=names[0],
-        actor=ACTOR,
+        actor=OFFLINE_ACTOR,
         key=signer.public_key,
         created_ms=now_ms,
         valid_until_ms=now_ms + min(VALIDITY_MS, window_ms),

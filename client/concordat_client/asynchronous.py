@@ -246,7 +246,7 @@ class AsyncClient:
             query: For example `{"where": {"id_number": "SYN-000100"}}`. See
                 docs/reference/http-api.md.
             fields: The fields to return. Defaults to all granted fields.
-            actor: A pseudonym of the acting official or service. Defaults to the token's name.
+            actor: A pseudonym of the acting official. Only an `app` token may state one.
 
         Raises:
             ConcordatError: The exchange was denied or failed, or its receipt is invalid.
@@ -289,7 +289,7 @@ class AsyncClient:
             service: As "publisher/name".
             path: Percent-encoded and relative to the service's base URL, such as `/persons/7`.
             case: The department's case number.
-            actor: A pseudonym of the acting official.
+            actor: A pseudonym of the acting official. Only an `app` token may state one.
             purpose: Needed if the application has or had grants for several purposes.
             grant_id: Needed if the purpose does not tell its grants apart.
             idempotency_key: Identifies a write, so that the service executes it at most once. By
@@ -511,7 +511,7 @@ class AsyncClient:
             format: Defaults to the extension of `path`.
             since: Export only rows whose change column is at least this value. The result has
                 `warnings` if that column has nulls.
-            actor: A pseudonym of the acting official or service. Defaults to the token's name.
+            actor: A pseudonym of the acting official. Only an `app` token may state one.
             progress: Called repeatedly while the export runs. An exception cancels the export.
             idempotency_key: 1 to 64 printable characters. The job is then left on the node, for up
                 to an hour after it has ended, and a call with the same key downloads the same file.

@@ -14,9 +14,9 @@ class Caller:
     """A new token of a department, and requests with it."""
 
     def __init__(self, department: DepartmentContext, role: Role, **restrictions: Any) -> None:
-        name = f"{role}-{secrets.token_hex(4)}"
+        self.name = f"{role}-{secrets.token_hex(4)}"
         self.secret = department.tokens.add(
-            name=name, role=role, expires_at_ms=2**50, **restrictions
+            name=self.name, role=role, expires_at_ms=2**50, **restrictions
         )
         self.app = make_app(department)
 

@@ -26,7 +26,7 @@ from ledger.blocks import Entry
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.genesis import GenesisFile
-from ledger.records import Record, RecordHeader, assemble_record, parse_record
+from ledger.records import OFFLINE_ACTOR, Record, RecordHeader, assemble_record, parse_record
 from ledger.signatures import Signer
 from ledger.statements import record_statement
 from ledger.tree import leaf_hash
@@ -93,7 +93,7 @@ class RecordSigner:
             ledger_id=self._ledger_id,
             kind=kind,
             department=department,
-            actor="bench",
+            actor=OFFLINE_ACTOR,
             key=signer.public_key,
             created_ms=now_ms,
             valid_until_ms=now_ms + 3_600_000,

@@ -32,7 +32,7 @@ from contracts.catalogue import (
     SourceField,
 )
 from contracts.coverage import is_searched
-from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ActorKind, ExchangeRequest
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
@@ -143,12 +143,13 @@ class AccessDetails(Format, frozen=True):
     """What a consumer reports about an exchange that it requested.
 
     Attributes:
-        by_official: Whether an official acted, rather than an application on its own.
+        actor_kind: Whether the node authenticated an official, an application named one, or an
+            application named nobody.
         failed: Whether the consumer received no data.
     """
 
     case: str
-    by_official: bool
+    actor_kind: ActorKind
     failed: bool
 
 
@@ -278,9 +279,7 @@ class AccessLogService:
             if grant is None or not is_disclosed(grant, now_ms):
                 continue
             if _names_person(view, entry, identifiers):
-                details[-1] = AccessDetails(
-                    entry.case, entry.actor != entry.app, entry.failed is not None
-                )
+                details[-1] = AccessDetails(entry.case, entry.actor_kind, entry.failed is not None)
         return details
 
     def build_response(

@@ -120,6 +120,7 @@ def _summarize(view: LedgerView, exchange_id: bytes, entry: ConsumerEntry) -> Ex
         time_ms=time_ms,
         case=entry.case,
         actor=entry.actor,
+        actor_kind=entry.actor_kind,
         application=entry.application,
         fields=list(entry.fields),
         query=json.loads(entry.query),

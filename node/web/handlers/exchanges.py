@@ -15,6 +15,7 @@ from node.web.handlers.catch_up import catch_up, retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_choice import GrantSelector, choose_grant
+from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
 from node.web.handlers.scope import check_may_use
@@ -32,6 +33,7 @@ async def create_exchange(
     timeout_ms: int | None = None,
 ) -> ExchangeResult | DryRunResult:
     """Fetch data under a grant. This node verifies the data against its certified receipt."""
+    check_may_state_official(token, is_stated=payload.actor is not None, carrier="`actor`")
     if dry_run:
         await catch_up(department)  # no provider is asked that would know of a newer version
     fields = tuple(payload.fields or ())

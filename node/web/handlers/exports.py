@@ -9,6 +9,7 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.catch_up import catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_choice import GrantSelector, choose_grant
+from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem, explain_failure, refusal_problem
 from node.web.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
 from node.web.handlers.scope import check_may_use
@@ -22,6 +23,7 @@ async def start_export(
     idempotency_key: str | None,
 ) -> ExportJob:
     """Start a job, or return the one with the same idempotency key. Raises Problem."""
+    check_may_state_official(token, is_stated=payload.actor is not None, carrier="`actor`")
     await catch_up(department)  # an outdated version would fail the job after it has started
     since = {} if payload.since is None else {"since": payload.since}
     query = {"all": True, "format": payload.format, **since}

@@ -877,7 +877,7 @@ async def _add_consumer_details(
         for detail_id, details in details_by_id.items():
             entry = requested[detail_id]
             entry.case = details.case
-            entry.by = "official" if details.by_official else "application"
+            entry.by = details.actor_kind
             entry.outcome = "failed" if details.failed else "received"
 
 

@@ -54,6 +54,11 @@ PROBLEMS: dict[str, ErrorCode] = {
         "The token's role does not allow this operation.",
         "Use a token with one of the listed roles. `concordat-node token add` creates one.",
     ),
+    "official-not-allowed": Denied(
+        "Only app and reporter tokens may state an official.",
+        "Leave out the official (`--actor` on the command line), and the node records your "
+        "token's name. A colleague needs her own token.",
+    ),
     "outside-scope": Denied(
         "The token is limited to other datasets.",
         "Ask for a token whose scope includes this dataset.",

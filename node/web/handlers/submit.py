@@ -13,7 +13,7 @@ from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS, decode_body
 from ledger.codec import Format
 from ledger.errors import Malformed
-from ledger.records import RECORD_BYTES_MAX, Record, parse_record
+from ledger.records import OFFLINE_ACTOR, RECORD_BYTES_MAX, Record, parse_record
 from node.errors import Unavailable
 from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS
 from node.replication.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
@@ -23,6 +23,7 @@ from node.system import tracing
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_warnings import list_record_warnings
+from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import check_action
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
@@ -127,7 +128,8 @@ async def submit_signed(
     cannot censor them.
 
     Raises:
-        Problem: The record is malformed, belongs to another department, or was not accepted.
+        Problem: The record is malformed, belongs to another department, has somebody else as its
+            actor, or was not accepted.
     """
     if len(raw) > RECORD_BYTES_MAX:
         raise Problem("body-too-large", f"a record has at most {RECORD_BYTES_MAX} bytes")
@@ -139,6 +141,11 @@ async def submit_signed(
     is_own = record.header.department == department.name
     if not is_own and (contract is None or contract.by_host):
         raise Problem("wrong-role", f"this node only accepts records of {department.name}")
+    actor = record.header.actor
+    is_sender = is_own and actor == token.name
+    check_may_state_official(
+        token, is_stated=not is_sender and actor != OFFLINE_ACTOR, carrier="the record's actor"
+    )
     await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 

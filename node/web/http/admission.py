@@ -30,6 +30,7 @@ from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
 from node.web.handlers.client_address import client_address
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.officials import check_official_headers
 from node.web.handlers.problems import Problem
 from node.web.http.availability import check_backfilled, check_in_service
 from node.web.http.json_limits import check_json
@@ -211,6 +212,7 @@ class AdmissionMiddleware:
             return
         department, token = await self._authenticate(path, headers)
         scope["state"].update(department=department, token=token)
+        check_official_headers(token, headers)
         with self._slot(scope, principal_key(department.name, token.name)) as principal:
             if path in UPLOAD_PATHS:
                 await self._api(scope, receive, send)

@@ -28,6 +28,7 @@ from node.web.handlers.catch_up import retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_choice import GrantSelector, choose_grant
+from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem, refusal_problem
 from node.web.http.authorization import get_department
 from node.web.http.downloads import stream_download
@@ -96,21 +97,21 @@ async def call_service(
     parsed: ParsedRequest,
     *,
     case: str = "",
-    official: str = "",
     headers: Mapping[str, str] | None = None,
 ) -> Response:
     """Select the grant, call the service, and return its verified response.
 
     Args:
         case: The default for `Concordat-Case`.
-        official: The default for `Concordat-Official`.
         headers: Additional response headers.
 
     Raises:
         Problem: The call was refused or failed.
     """
+    official = get_header(request, "X-Road-UserId")
     if parsed.xroad:
-        case, official = parsed.xroad.case, parsed.xroad.official
+        check_may_state_official(token, is_stated=bool(parsed.xroad.official), carrier="userId")
+        case, official = parsed.xroad.case, parsed.xroad.official or official
     department = get_department(request)
     write_headers = {}
     if parsed.operation.effect == "write":

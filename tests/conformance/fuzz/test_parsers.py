@@ -92,7 +92,7 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     ),
     "answer about a person": (
         DETAILS_RESPONSE.decode,
-        encode((AccessDetails("A-17", True, False), None)),
+        encode((AccessDetails("A-17", "named", False), None)),
     ),
     "uses of a person's data": (
         ACCESS_LOG_RESPONSE.decode,

@@ -59,7 +59,7 @@ def test_access_log_shows_exchanges_and_subjects_own_lookups(tmp_path: Path) -> 
         [seen] = shown.entries
         assert (seen.consumer_title, seen.dataset_title) == ("Service Desk", "Residents")
         assert (seen.fields, seen.description) == (["id_number", "name"], "trying out Concordat")
-        assert (seen.case, seen.by, seen.outcome) == ("A-17", "official", "received")
+        assert (seen.case, seen.by, seen.outcome) == ("A-17", "named", "received")
         [receipt] = seen.receipts
         assert receipt.exchange_id == pair.receipts()[0].exchange_id.hex()
         assert (

@@ -24,7 +24,7 @@ from ledger.codec import encode
 from ledger.genesis import parse_genesis_file
 from ledger.notes import parse_note
 from ledger.proofs import check_consistency, root_from_inclusion
-from ledger.records import RecordHeader, assemble_record
+from ledger.records import OFFLINE_ACTOR, RecordHeader, assemble_record
 from ledger.signatures import Signer
 from ledger.signatures import verify as verify_signature
 from ledger.statements import record_statement
@@ -270,7 +270,7 @@ class RecordFactory:
             ledger_id=self.ledger_id,
             kind="dataset.publish",
             department=self.department,
-            actor="maker",
+            actor=OFFLINE_ACTOR,
             key=signer.public_key,
             created_ms=now_ms,
             valid_until_ms=now_ms + 60_000,

@@ -97,7 +97,7 @@ async def check_application_is_proven_and_shown(harness: Harness, grants: Grants
     assert await other.status(f"/v1/records/{result.receipt_record}") == 404
     async with console_session(harness.consumer, "auditor") as visit:
         page = await visit("/console/exchange", search=result.exchange_id)
-    assert "through the application parking" in page.text
+    assert "The application parking requested" in page.text
 
 
 async def check_application_sees_only_its_grants(harness: Harness, grants: Grants) -> None:

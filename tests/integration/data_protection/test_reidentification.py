@@ -31,7 +31,7 @@ from support.usage_indexes import (
     publish_index,
 )
 
-from contracts.exchanges import Role, commitment
+from contracts.exchanges import Role, commitment, encode_actor
 from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof
 from contracts.usage_index_proofs import OpenedTags
@@ -84,7 +84,7 @@ def guesses(person: str, ledger_id: bytes, public: Collection[bytes]) -> Iterato
         ("subject", name),
         ("request", encode((("name",), query))),
         ("case", CASE.encode()),
-        ("actor", OFFICIAL.encode()),
+        ("actor", encode_actor("named", OFFICIAL)),
     )
     for value in public:
         yield from (sha256(name + value).digest(), sha256(value + name).digest())

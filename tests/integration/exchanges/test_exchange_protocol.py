@@ -568,7 +568,7 @@ def test_revocation_blocks_exchanges_only_if_record_is_valid(tmp_path: Path) -> 
 
     async def scenario(pair: Pair) -> None:
         body = GrantDecision(pair.grant_id, "over")
-        draft = UnsignedRecord(kind="grant.revoke", body=body, actor="a person")
+        draft = UnsignedRecord(kind="grant.revoke", body=body, actor="desk")
         record = pair.provider.signer.build(draft)
         forged = assemble_record(record.header, bytes(64), attached=None)
         assert await stopped_by(pair, forged.to_bytes()) == (False, "bad-signature")

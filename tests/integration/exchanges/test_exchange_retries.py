@@ -10,7 +10,7 @@ from support.node_pair import PURPOSE, Pair, run
 from support.service_application import Application, run_application
 from support.services import Reply
 
-from contracts.exchanges import Void, verify_opening
+from contracts.exchanges import Void, encode_actor, verify_opening
 from contracts.grants import GrantDecision
 from ledger import store_keys
 from node.admin.server.app import make_app
@@ -95,7 +95,7 @@ def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path
                 headers = {"Idempotency-Key": key}
                 return await client.post(path, json=wanted | more, headers=headers)
 
-            first = await post("exchanges", "k 1", case="A-17", actor="clerk-7")
+            first = await post("exchanges", "k 1", case="A-17")
             again = await post("exchanges", "k 1", case="A-18")
             assert first.json()["exchange_id"] != again.json()["exchange_id"]
             assert list_stored_keys(pair) == []
@@ -114,16 +114,17 @@ def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path
             leaves = department.node.store.scan(store_keys.LEAF, b"m")
             assert not [leaf for _, leaf in leaves if b"a-17" in leaf.lower()]
         assert found["exchange_id"] == first.json()["exchange_id"]
-        assert (found["actor"], other["actor"]) == ("clerk-7", "desk")
+        assert (found["actor"], other["actor"]) == ("desk", "desk")
         receipts = {each.exchange_id.hex(): each for each in pair.receipts()}
         for shown in (found, other):
-            for role in ("case", "actor"):
+            actor = encode_actor(shown["actor_kind"], shown["actor"])
+            for role, content in (("case", shown["case"].encode()), ("actor", actor)):
                 assert verify_opening(
                     getattr(receipts[shown["exchange_id"]], role),
                     department.node.ledger_id,
                     role=role,  # type: ignore[arg-type]
                     blinding=bytes.fromhex(shown["blindings"][role]),
-                    content=shown[role].encode(),
+                    content=content,
                 )
 
     run(tmp_path, scenario)

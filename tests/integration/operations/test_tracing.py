@@ -18,6 +18,7 @@ from support.write_load import wait_for
 pytestmark = pytest.mark.slow
 
 PERSON, BROKEN = "SYN-7701", "SYN-7702"
+APP_TOKEN = "service-desk-app"
 PARENT = "b7ad6b7169203331"
 SERVICE = "/v1/services/registry/residence"
 
@@ -63,8 +64,9 @@ class Application:
             "X-Forwarded-For": "203.0.113.77",
             "X-Request-ID": "canary-request",
             "Concordat-Case": "canary-case",
-            "Concordat-Official": "canary-official",
         }
+        if token == APP_TOKEN:
+            headers["Concordat-Official"] = "canary-official"
         if token:
             headers["Authorization"] = f"Bearer cct_dev-{token}"
         if name.startswith("write"):
@@ -81,7 +83,7 @@ class Application:
             "actor": "canary-official",
             "query": {"where": {"id_number": person, "name": "Canary Name"}},
         }
-        return self.send(name, "/v1/exchanges", body, **options).status_code
+        return self.send(name, "/v1/exchanges", body, token=APP_TOKEN, **options).status_code
 
     def export(self) -> None:
         terms = {"provider": "tax-office", "dataset": "companies", "fields": ["name"]}
@@ -102,7 +104,8 @@ def send_requests(app: Application) -> None:
     assert app.look_up("unsampled", PERSON, flags="00") == 200
     assert app.look_up("denied", PERSON, "dpv:Marketing") == 403
     assert app.look_up("bad row", BROKEN) >= 400
-    assert app.send("call", f"{SERVICE}/residents/{PERSON}").json()["name"] == "Canary Name"
+    called = app.send("call", f"{SERVICE}/residents/{PERSON}", token=APP_TOKEN)
+    assert called.json()["name"] == "Canary Name"
     assert app.send("unknown person", f"{SERVICE}/residents/canary-unknown").status_code == 404
     move = {"id_number": PERSON, "address": "1 Canary Lane"}
     first, second = (app.send(name, f"{SERVICE}/moves", move) for name in ("write", "write again"))

@@ -35,9 +35,8 @@ def run_cli(
 
 
 def get_exchange(node: DevConsortium, case: str, *words: str, purpose: str = PURPOSE) -> Result:
-    return run_cli(
-        node, "exchange", "get", node.grant_id, "--purpose", purpose, "--case", case, *words
-    )
+    command = ("exchange", "get", node.grant_id, "--purpose", purpose, "--case", case)
+    return run_cli(node, *command, *words, role="app" if "--actor" in words else "steward")
 
 
 def find_exchanges(node: DevConsortium, *words: str) -> list[dict[str, Any]]:
@@ -67,6 +66,7 @@ def test_exchange_find_lists_served_and_denied_exchanges_by_case_and_actor(
     assert get_exchange(node, "G-1", "--where", CITIZEN, "--actor", "clerk-9").exit_code == 0
     by_actor = run_cli(node, "exchange", "find", "--actor", "clerk-9", *REASON).output
     assert "F-1" in by_actor and "G-1" in by_actor
+    assert "named by the application" in by_actor and "authenticated" not in by_actor
     assert (
         "has no request under case F-2" in run_cli(node, "exchange", "find", "F-2", *REASON).output
     )

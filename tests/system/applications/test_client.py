@@ -127,10 +127,11 @@ def test_async_client_returns_verified_receipt(node: DevConsortium, tmp_path: Pa
 
 
 def test_exchanges_are_found_by_case_and_actor(node: DevConsortium) -> None:
-    with create_client(node) as client:
+    with Client(node.url, "cct_dev-service-desk-app") as client:
         answer = client.exchange(
             node.grant_id, purpose=PURPOSE, case="C-3", query=ADA, actor="official-17"
         )
+    with create_client(node) as client:
         (found,) = client.list_exchanges("C-3", reason="a complaint")
     assert (found["exchange_id"], found["actor"]) == (answer.exchange_id, "official-17")
 

@@ -27,7 +27,7 @@ class ExportRequestBody(RequestModel):
         purpose: Selects among the grants. A grant for another purpose is denied.
         fields: Null means all granted fields.
         since: A value of the dataset's change column. Exports only the rows changed since then.
-        actor: Pseudonym of the acting official or system. Null means the application itself.
+        actor: Pseudonym of the acting official. Only an `app` token may state one.
     """
 
     dataset: DatasetName | None = None

@@ -5,7 +5,7 @@ from typing import Literal
 from pydantic import BaseModel, Field
 
 from contracts.catalogue import ReceiptMode
-from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ActorKind
 from contracts.grants import Coverage
 from contracts.row_filters import RowCondition, RowFilter
 from node.web.handlers.schemas.sharing import RequestModel, RowFilterCondition
@@ -148,7 +148,8 @@ class AccessLogEntry(BaseModel):
         consent: `relied-on` if the legal basis is consent, or `missing` if the lookup was refused
             for lack of it and released nothing. Null under any other legal basis.
         by, case, outcome: Reported by the consumer, and null if it did not respond. They are not
-            proven, and not part of the proof file.
+            proven, and not part of the proof file. `by` is `authenticated` if an official used her
+            own token, `named` if an application named one, or `application` if it named nobody.
     """
 
     time_ms: int
@@ -170,7 +171,7 @@ class AccessLogEntry(BaseModel):
     legal_basis: str
     legal_reference: str
     consent: Literal["relied-on", "missing"] | None = None
-    by: Literal["official", "application"] | None
+    by: ActorKind | None
     case: str | None
     outcome: Literal["received", "failed"] | None
     grant_id: str

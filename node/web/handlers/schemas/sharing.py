@@ -16,6 +16,7 @@ from contracts.catalogue import (
     ServiceFieldType,
     SubjectKind,
 )
+from contracts.exchanges import ActorKind
 from contracts.grants import APPLICATIONS_MAX, Coverage, Disclosure
 from contracts.issuers import SCOPE_PATTERN
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
@@ -463,7 +464,7 @@ class ExchangeRequestBody(RequestModel):
         purpose: Selects among the grants. A grant for another purpose is denied.
         query: See docs/reference/http-api.md.
         fields: Null means all granted fields.
-        actor: Pseudonym of the acting official or system. Null means the application itself.
+        actor: Pseudonym of the acting official. Only an `app` token may state one.
     """
 
     dataset: DatasetName | None = None
@@ -755,6 +756,9 @@ class ExchangeSummary(BaseModel):
         receipt_record: Null if the exchange was denied without a receipt.
         height: The receipt's block, or 0.
         time_ms: Time of the receipt's record, or else of the request.
+        actor: The official whom an application named, or else the name of the token.
+        actor_kind: `authenticated` if the official used her own token, `named` if an application
+            named her, or `application` if it named nobody.
         application: The requesting application, or null for a steward.
         blindings: Open the receipt's commitments to the request, response, case and actor.
         failure: Null if the data was received.
@@ -768,6 +772,7 @@ class ExchangeSummary(BaseModel):
     time_ms: int
     case: str
     actor: str
+    actor_kind: ActorKind
     application: str | None
     fields: list[str]
     query: dict[str, Any]

@@ -60,7 +60,7 @@ async def submit_record(
     """Submit the bytes of one record that this department has signed.
 
     The node also accepts other departments' ballots, proposals, and records that add or revoke a
-    key.
+    key. The actor must be `offline signer`, or in this department's records the token's name.
     """
     return await submit_signed(department, await request.body(), token, wait=wait, dry_run=dry_run)
 

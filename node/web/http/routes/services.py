@@ -68,7 +68,6 @@ async def call_by_xroad_id(request: Request, department: DepartmentDep, token: A
         found[0],
         await parse_call(department, found[0], await read_request(request, path)),
         case=claimed["X-Road-Issue"] or claimed["X-Road-Id"],
-        official=claimed["X-Road-UserId"],
         headers={"X-Road-Id": request_id, "X-Road-Request-Id": request_id}
         | {"X-Road-Service": xroad_id, **echoed},
     )

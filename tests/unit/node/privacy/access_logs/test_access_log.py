@@ -12,7 +12,7 @@ from node.privacy.usage_index import indexer
 from node.privacy.usage_index.indexer import UsageIndexer
 
 DAY_MS = 24 * 3_600_000
-SECRET = ConsumerEntry(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())
+SECRET = ConsumerEntry(bytes(32), b"", "A-17", b"", "app", "", b"", b"", ())
 
 
 def test_future_block_timestamps_do_not_disclose_deferred_access(
@@ -41,5 +41,5 @@ def test_future_block_timestamps_do_not_disclose_deferred_access(
     assert UsageIndexer.settled_ms(here) == DAY_MS, "indexing stops at the local clock"
     own.now_ms = lambda: 2 * DAY_MS
     assert AccessLogService._get_details(here, [bytes(32)], frozenset({"Ada"})) == [
-        AccessDetails("A-17", False, False)
+        AccessDetails("A-17", "authenticated", False)
     ]
