@@ -260,12 +260,14 @@ class KeyState(Format, frozen=True):
 
     Attributes:
         revoked_height: None while the key is active.
+        host: The department to which the key was delegated, or None if its owner holds it.
     """
 
     department: Identifier
     holder: Annotated[str, Meta(max_length=200)]
     since_height: Natural
     revoked_height: Natural | None = None
+    host: Identifier | None = None
 
 
 class NodeState(Format, frozen=True):

@@ -340,7 +340,8 @@ class SignedRequest(Format, frozen=True):
     Attributes:
         request: An encoded ExchangeRequest.
         key: One of the consumer's record keys.
-        signature: That key's signature over the `exchange-request` statement.
+        signature: That key's signature over the `exchange-request` statement, whose payload is the
+            request's RequestSummary.
     """
 
     request: Annotated[bytes, Meta(max_length=2 * QUERY_BYTES_MAX)]

@@ -11,7 +11,7 @@ purpose or ledger is not valid for another:
 | `proposal`            | leader, proposal key         | term ‖ index ‖ previous entry's hash      |
 |                       |                              | ‖ SHA-256(entry)                          |
 | `term`                | voter, proposal key          | the term that may begin                   |
-| `exchange-request`    | consumer, record key         | exchange request                          |
+| `exchange-request`    | consumer, record key         | request summary                           |
 | `genesis`             | founder, record key          | none: the ledger id is the genesis hash   |
 | `enrolment`           | every key in the enrolment   | enrolment; a founder's ledger id is zero  |
 | `record-key`          | the new record key           | the key ‖ the department's short name     |
@@ -85,9 +85,9 @@ def term_statement(ledger_id: bytes, term: int) -> bytes:
     return _preimage("term", ledger_id, term.to_bytes(8, "big"))
 
 
-def exchange_request_statement(ledger_id: bytes, request: bytes) -> bytes:
+def exchange_request_statement(ledger_id: bytes, summary: bytes) -> bytes:
     """Return the bytes that a consumer's node signs to request data from a provider's node."""
-    return _preimage("exchange-request", ledger_id, request)
+    return _preimage("exchange-request", ledger_id, summary)
 
 
 def genesis_statement(ledger_id: bytes) -> bytes:

@@ -40,6 +40,8 @@ from audit.proofs.format import (
     ReceiptStatement,
     RecordPart,
     RecordStatement,
+    RequestSignaturePart,
+    SignedItemPart,
     Statement,
     StatePart,
     UsageIndexEntries,
@@ -62,6 +64,7 @@ from contracts.grants import Grant, get_grant
 from contracts.ledger_reader import read_item, read_items_by_line, with_attachment
 from contracts.periods import get_provider_periods
 from contracts.registry import decode_body
+from contracts.request_signatures import RequestSignature
 from contracts.state import (
     PROVIDERS_LIST,
     consent_key,
@@ -72,6 +75,7 @@ from contracts.state import (
     node_key,
     provider_periods_key,
     receipts_list,
+    record_key_key,
     registration_key,
 )
 from contracts.state_machine import parse_tip
@@ -587,26 +591,30 @@ class Prover:
         record_id: bytes | None = None,
         openings: BundleOpenings | None = None,
         *,
+        signature: RequestSignature | None = None,
         leaves_max: int | None = None,
     ) -> BundleStatement:
         """Build the evidence bundle of an exchange. The first arguments are as for `receipt`.
 
         Args:
+            signature: The consumer's signature on the request, from the provider's vault.
             leaves_max: How many leaves after the receipt to search for its acknowledgement, void
                 and outcome. By default, all.
         """
         found = self._find_only_receipt(exchange_id, record_id)
-        return self._bundle_statement(found, openings, leaves_max)
+        return self._bundle_statement(found, openings, signature, leaves_max)
 
     @_as_proof
-    def prove_bundle(
-        self, receipt: ReceiptStatement, openings: BundleOpenings | None
-    ) -> BundleStatement:
-        """Build the evidence bundle for one of the results of `find_receipts`."""
-        return self._bundle_statement(receipt, openings, None)
+    def prove_bundle(self, receipt: ReceiptStatement) -> BundleStatement:
+        """Build the evidence bundle for a result of `find_receipts`, from the ledger alone."""
+        return self._bundle_statement(receipt)
 
     def _bundle_statement(
-        self, found: ReceiptStatement, openings: BundleOpenings | None, leaves_max: int | None
+        self,
+        found: ReceiptStatement,
+        openings: BundleOpenings | None = None,
+        signature: RequestSignature | None = None,
+        leaves_max: int | None = None,
     ) -> BundleStatement:
         receipt = ItemPart(*msgspec.structs.astuple(found))
         record = parse_leaf(receipt.record.leaf)
@@ -617,16 +625,25 @@ class Prover:
             event_ids = self._read_list_items(grant_events_list(grant.grant_id), grant.events)
         acknowledgement, void, outcome = self._find_follow_ups(receipt, grant, leaves_max)
         return BundleStatement(
-            receipt=receipt,
+            receipt=self._signed_item_part(receipt),
             block=self._containing_block_part(record.record_id),
             grant=self._grant_part(grant.grant_id),
             events=tuple(map(self._record_part, event_ids)),
             dataset=self._state_part(dataset_key(grant.request.provider, grant.request.dataset)),
-            acknowledgement=acknowledgement,
+            request_signature=self._request_signature_part(signature) if signature else None,
+            acknowledgement=self._signed_item_part(acknowledgement) if acknowledgement else None,
             void=void,
             outcome=outcome,
             openings=openings or BundleOpenings(),
         )
+
+    def _signed_item_part(self, part: ItemPart) -> SignedItemPart:
+        key_state = self._state_part(record_key_key(parse_leaf(part.record.leaf).header.key))
+        return SignedItemPart(**msgspec.structs.asdict(part), key_state=key_state)
+
+    def _request_signature_part(self, signature: RequestSignature) -> RequestSignaturePart:
+        key_state = self._state_part(record_key_key(signature.key))
+        return RequestSignaturePart(**msgspec.structs.asdict(signature), key_state=key_state)
 
     def _containing_block_part(self, record_id: bytes) -> BlockPart:
         location = find_record(self._source.get, record_id)

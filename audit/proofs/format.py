@@ -15,7 +15,7 @@ from ledger.checkpoints import SIGNERS_MAX
 from ledger.codec import check_file_kind
 from ledger.errors import LedgerError, NewerFormatVersion
 from ledger.state_tree import DEPTH_MAX
-from ledger.types import HASH_BYTES, Hash, Identifier, Natural, Signature
+from ledger.types import HASH_BYTES, Hash, Identifier, Natural, PublicKey, Signature
 
 PROOF_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a proof file."""
@@ -392,8 +392,32 @@ class BundleOpenings(JsonObject, frozen=True):
     response: OpenedResponse | None = None
 
 
+class SignedItemPart(ItemPart, frozen=True):
+    """An item with the state of its record's key. The first members are those of an `ItemPart`.
+
+    Attributes:
+        key_state: The `key/` key, which says whether a host held the key, and when it was revoked.
+    """
+
+    key_state: StatePart
+
+
+class RequestSignaturePart(JsonObject, frozen=True):
+    """The consumer's signature on a `RequestSummary`, whose other fields follow from the receipt.
+
+    Attributes:
+        key_state: The `key/` key of `key`.
+    """
+
+    created_ms: Natural
+    digest: Hash
+    key: PublicKey
+    signature: Signature
+    key_state: StatePart
+
+
 class BundleStatement(JsonObject, frozen=True, tag_field="kind", tag="bundle"):
-    """An evidence bundle: proves who released what to whom in one exchange, when and why.
+    """An evidence bundle: proves what each party has signed about one exchange.
 
     Attributes:
         block: The block that contains the receipt's record.
@@ -401,15 +425,17 @@ class BundleStatement(JsonObject, frozen=True, tag_field="kind", tag="bundle"):
         events: All records that changed the grant, if the receipt has an earlier version than
             `grant`. Otherwise empty.
         dataset: The `dataset/` key of the grant's dataset.
+        request_signature: Only the provider's node that served the exchange can supply it.
         outcome: The `write.outcome` record, if the exchange is a write.
     """
 
-    receipt: ItemPart
+    receipt: SignedItemPart
     block: BlockPart
     grant: StatePart
     events: tuple[RecordPart, ...]
     dataset: StatePart
-    acknowledgement: ItemPart | None
+    request_signature: RequestSignaturePart | None
+    acknowledgement: SignedItemPart | None
     void: ItemPart | None
     outcome: RecordPart | None
     openings: BundleOpenings

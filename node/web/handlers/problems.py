@@ -79,8 +79,8 @@ PROBLEMS: dict[str, ErrorCode] = {
     ),
     "no-openings": InvalidRequest(
         "This node has no openings for this exchange.",
-        "Check the ID, and ask the node that sent the request. If the openings are lost, an "
-        "auditor can still prove the receipt with `concordat audit prove`.",
+        "Check the ID, and ask the node that sent or served the request. If the openings are lost, "
+        "an auditor can still prove the receipt with `concordat audit prove`.",
         status=404,
     ),
     "retention-ended": InvalidRequest(

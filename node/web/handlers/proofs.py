@@ -6,14 +6,25 @@ from contextlib import aclosing
 
 from audit.proofs.build import Prover
 from ledger.checkpoints import Certificate
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import CertifiedSnapshot, create_prover
+from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
+from node.web.handlers.scope import get_visible_grant
+from node.web.tokens import Token
 
 BUNDLE_LEAVES_MAX = 10_000
 """How many leaves after a receipt the node searches for the other parts of its bundle."""
+
+RECEIPT_LEAVES_MAX = 200_000
+"""How many leaves the node searches for a receipt that it has submitted.
+
+The search normally ends in the next block. The limit is high so that a consumer cannot put the
+receipt out of reach by flooding the ledger.
+"""
 
 ProofBuilder = Callable[[Prover], bytes]
 
@@ -61,3 +72,37 @@ def prove_from_state(department: DepartmentContext, build: ProofBuilder) -> byte
     state = CertifiedSnapshot(department.node)
     with state as reader:
         return build(create_prover(department.node, reader, state.certificate))
+
+
+def find_receipt_record(
+    view: LedgerView, leaves: range, *, grant_id: bytes, exchange_id: bytes, reverse: bool = False
+) -> bytes | None:
+    """Return the ID of the first record among `leaves` with an exchange's receipt. Blocks."""
+    for record in view.iter_records(leaves, kinds=["exchange.receipts"], reverse=reverse):
+        if exchange_id not in (view.find_attachment(record) or b""):
+            continue
+        # Other members can copy the ID into their own receipts, or into a request's commitments.
+        for line, items in view.iter_lines(record):
+            exchange_ids = [item.exchange_id for item in items.values() if item]
+            if line.grant_id == grant_id and exchange_id in exchange_ids:
+                return record.record_id
+    return None
+
+
+def find_served_receipt(
+    department: DepartmentContext, token: Token, exchange_id: bytes, entry: ProviderEntry
+) -> bytes:
+    """Return the ID of the record with the receipt of an exchange that this node served. Blocks.
+
+    Raises:
+        Problem: The token may not see the grant, or the receipt was not found.
+    """
+    get_visible_grant(department, token, entry.grant_id.hex())
+    with open_snapshot(department) as view:
+        block = view.find_block(entry.prepared_height)
+        start = 0 if block is None else block.record_leaves.stop
+        leaves = range(start, start + RECEIPT_LEAVES_MAX)
+        found = find_receipt_record(view, leaves, grant_id=entry.grant_id, exchange_id=exchange_id)
+    if found is None:
+        raise Problem("not-found", f"this node found no receipt for exchange {exchange_id.hex()}")
+    return found

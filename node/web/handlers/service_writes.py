@@ -8,7 +8,7 @@ from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem, refusal_problem
-from node.web.handlers.proofs import BUNDLE_LEAVES_MAX
+from node.web.handlers.proofs import BUNDLE_LEAVES_MAX, find_receipt_record
 from node.web.handlers.schemas.service_writes import WriteStatus
 from node.web.handlers.scope import get_visible_grant
 from node.web.tokens import Token
@@ -61,10 +61,13 @@ def _find_receipt_record(department: DepartmentContext, write: WriteState) -> by
         request = view.find_record(write.request_record)
         end = 0 if request is None else request.leaf_index
         leaves = range(max(0, end - BUNDLE_LEAVES_MAX), end)
-        for record in view.iter_records(leaves, kinds=["exchange.receipts"], reverse=True):
-            if write.request.exchange_id in (view.find_attachment(record) or b""):
-                return record.record_id
-    raise Problem("not-found", "this node does not have the write's receipt; ask another node")
+        grant_id, exchange_id = write.request.grant_id, write.request.exchange_id
+        found = find_receipt_record(
+            view, leaves, grant_id=grant_id, exchange_id=exchange_id, reverse=True
+        )
+    if found is None:
+        raise Problem("not-found", "this node does not have the write's receipt; ask another node")
+    return found
 
 
 async def _find_write(

@@ -16,9 +16,9 @@ import msgspec
 from common.error_codes import get_error_code
 from contracts.consortium import get_setting
 from contracts.exchanges import ROWS_MEDIA_TYPE, ExchangeRequest, SignedRequest
+from contracts.request_signatures import summarize_request
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
 from node.gateway.exchange.consumer.balancer import Failover
 from node.gateway.exchange.consumer.deadlines import Deadline
@@ -212,7 +212,8 @@ class ReleaseFetcher:
     def sign(self, request: ExchangeRequest, *, timeout_ms: int = 0) -> bytes:
         """Sign the request with the time left until its deadline."""
         encoded = encode(msgspec.structs.replace(request, timeout_ms=timeout_ms))
-        statement = exchange_request_statement(self._node.ledger_id, encoded)
+        summary = summarize_request(self._node.first_ledger_id, request, encoded)
+        statement = summary.statement(self._node.ledger_id)
         identity = self._author.identity
         return encode(SignedRequest(encoded, identity.record_key, identity.sign_record(statement)))
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from cachetools import FIFOCache
 
 from contracts.catalogue import Dataset, get_dataset
-from contracts.consortium import department_of_key, may_act_for
+from contracts.consortium import get_node, get_record_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
     SignedRequest,
@@ -17,11 +17,11 @@ from contracts.exchanges import (
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
+from contracts.request_signatures import RequestSignature, summarize_request
 from ledger.errors import Malformed
 from ledger.signatures import verify
-from ledger.statements import exchange_request_statement
 from ledger.timestamps import format_time
-from ledger.types import NodeId
+from ledger.types import NodeId, PublicKey
 from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
 from node.gateway.exchange.vault.entries import EntryStore
 from node.replication.peers.rpc import RpcError
@@ -91,18 +91,22 @@ class RequestAuthorizer:
             )
         return signed, request
 
-    def authenticate(self, signed: SignedRequest, request: ExchangeRequest) -> None:
+    def authenticate(
+        self, sender: bytes, signed: SignedRequest, request: ExchangeRequest
+    ) -> RequestSignature:
         """Verify that the consumer signed the request recently, for this ledger and this node.
+
+        Returns:
+            The evidence of the request, to be kept with its receipt.
 
         Raises:
             RpcError: The signature or the exchange id is invalid, or the request is stale.
         """
-        view = self._node.executed_view()
-        statement = exchange_request_statement(self._node.ledger_id, signed.request)
+        summary = summarize_request(self._node.first_ledger_id, request, signed.request)
         if (
             request.ledger_id != self._node.ledger_id
-            or department_of_key(view, signed.key) != request.consumer
-            or not verify(signed.key, statement, signed.signature)
+            or not self._may_use_key(sender, signed.key, request.consumer)
+            or not verify(signed.key, summary.statement(self._node.ledger_id), signed.signature)
         ):
             raise RpcError(
                 "bad-signature", "the request is not signed by its consumer for this ledger"
@@ -118,6 +122,19 @@ class RequestAuthorizer:
         if request.exchange_id != derived_id:
             detail = "the exchange id is not derived from the grant, this node, the time and nonce"
             raise RpcError("malformed-request", detail)
+        return RequestSignature(summary.created_ms, summary.digest, signed.key, signed.signature)
+
+    def _may_use_key(self, sender: bytes, key: PublicKey, consumer: str) -> bool:
+        view = self._node.executed_view()
+        state = get_record_key(view, key)
+        if state is None or state.revoked_height is not None or state.department != consumer:
+            return False
+        if state.host is None:
+            return True
+        # A department names its host without asking it. If it could use that key itself, the
+        # evidence of its requests would point to the host.
+        node = get_node(view, NodeId(sender))
+        return node is not None and node.department == state.host
 
     def claim_id(self, exchange_id: bytes) -> bool:
         """Mark an exchange id as used. Return False if it was used before.

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from enum import Enum
 
 from contracts.exchanges import ExchangeRequest
+from contracts.request_signatures import RequestSignature
 from node.gateway.exchange.messages import CallEnvelope
 from node.gateway.exchange.provider.adapter import Adapter, Interruption
 from node.gateway.exchange.provider.exchange_table import ProviderExchange
@@ -34,6 +35,7 @@ class Preparation:
     Only its own methods change its attributes.
 
     Attributes:
+        signature: The consumer's verified signature on the request.
         sender: Id of the consumer's node.
         call: The rest of the request, if it is a service call.
         interruption: The error that ends the read. It is set on entering `INTERRUPTED`.
@@ -45,12 +47,14 @@ class Preparation:
         self,
         request: ExchangeRequest,
         *,
+        signature: RequestSignature,
         sender: bytes,
         call: CallEnvelope | None,
         prepare: Callable[["Preparation"], Coroutine[None, None, ProviderExchange]],
         on_done: Callable[["Preparation"], None],
     ) -> None:
         self.request = request
+        self.signature = signature
         self.sender = sender
         self.call = call
         self.state = PreparationState.WAITING

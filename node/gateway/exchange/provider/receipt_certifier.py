@@ -2,6 +2,8 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from contracts.consortium import get_record_key
+from contracts.request_signatures import RequestSignature, is_revoked_before
 from ledger.codec import encode
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.provider.exchange_table import ProviderExchange
@@ -49,6 +51,7 @@ class ReceiptCertifier:
         readiness: Readiness,
         clock: ReleaseClock,
     ) -> None:
+        self._node = node
         self._vault = vault
         self._builder = builder
         self._reservations = reservations
@@ -64,7 +67,7 @@ class ReceiptCertifier:
         )
 
     async def certify(
-        self, prepared: PreparedResponse, on_stall: Callable[[], None]
+        self, prepared: PreparedResponse, signature: RequestSignature, on_stall: Callable[[], None]
     ) -> ProviderExchange:
         """Charge a response's amounts and certify its receipt, however long that takes.
 
@@ -73,6 +76,7 @@ class ReceiptCertifier:
         notices the excess if another node of the department has used the grant.
 
         Args:
+            signature: The consumer's, which is stored before the receipt is submitted.
             on_stall: Called if the consumer should stop waiting (`Readiness.wait_for_ledger`).
 
         Raises:
@@ -85,12 +89,12 @@ class ReceiptCertifier:
             if (refusal := self._reservations.charge(grant, amount)) is not None:
                 outcome = ports.Rejected(refusal.code, refusal.detail)
             else:
-                outcome = await self._submit(prepared, on_stall)
+                outcome = await self._submit(prepared, signature, on_stall)
                 self._reservations.settle(grant, amount, refund=isinstance(outcome, ports.Rejected))
             if isinstance(outcome, ports.Rejected) and outcome.code in AMOUNT_REJECTIONS:
                 excess = prepared.denied or RpcError(outcome.code, outcome.detail)
                 prepared = self._builder.replace_with_refusal(prepared, excess)
-                outcome = await self._submit(prepared, on_stall)
+                outcome = await self._submit(prepared, signature, on_stall)
             receipt = self._require_certified(prepared, outcome)
         except BaseException:
             prepared.result.discard()
@@ -99,13 +103,23 @@ class ReceiptCertifier:
             grant_id=grant.grant_id,
             submitted_ms=start_ms,
             height=receipt.location.height,
-            stopped=prepared.denied,
+            stopped=self._find_key_error(signature, receipt.location.height) or prepared.denied,
             consents=prepared.consents,
         )
         return ProviderExchange(prepared, gate, receipt.record.record_id)
 
+    def _find_key_error(self, signature: RequestSignature, height: int) -> RpcError | None:
+        """Keep a consumer from revoking its key during a read, and then denying the request."""
+        key = get_record_key(self._node.executed_view(), signature.key)
+        assert key is not None, "the request was authenticated"
+        if is_revoked_before(key, height):
+            return RpcError("bad-signature", "the key that signed the request was revoked")
+        return None
+
     @tracing.traced("wait for certification")
-    async def _submit(self, prepared: PreparedResponse, on_stall: Callable[[], None]) -> Outcome:
+    async def _submit(
+        self, prepared: PreparedResponse, signature: RequestSignature, on_stall: Callable[[], None]
+    ) -> Outcome:
         """Submit a receipt without charging for it, and wait for the outcome like `certify`."""
         expiry_ms = self._clock.monotonic_ms() + 1_000 * TIMEOUT_S
         queued = self._batcher.add(
@@ -114,7 +128,7 @@ class ReceiptCertifier:
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,
-            vault_entry=prepared.take_vault_entry(),
+            vault_entry=prepared.take_vault_entry(signature),
             precheck=lambda: None if self._clock.monotonic_ms() <= expiry_ms else TIMED_OUT,
             delay_s=self._delay_s / IDLE_DELAY_DIVISOR,
         )

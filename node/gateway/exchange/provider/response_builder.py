@@ -27,6 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+import msgspec
 import structlog
 
 from contracts.access_modes import accessed_fields, find_query_refusal, named_subjects
@@ -46,6 +47,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, list_scalar_fields, needs_consent
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.periods import period_of
+from contracts.request_signatures import RequestSignature
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.batcher import ReceiptTerms
@@ -124,10 +126,12 @@ class PreparedResponse:
         """The rows and bytes to charge to the grant's limits. A refusal has none."""
         return Counts() if self.denied else Counts(0, self.row_count, self.result.size_bytes)
 
-    def take_vault_entry(self) -> PendingEntry | None:
-        """Hand over the vault entry, so that it is not kept in memory during the release."""
-        entry, self.vault_entry = self.vault_entry, None
-        return entry
+    def take_vault_entry(self, signature: RequestSignature) -> PendingEntry:
+        """Complete the vault entry and hand it over, so that the release does not keep it."""
+        pending, self.vault_entry = self.vault_entry, None
+        assert pending is not None, "a receipt is submitted once"
+        entry = msgspec.structs.replace(pending.entry, request_signature=signature)
+        return replace(pending, entry=entry)
 
     def forget_subjects(self) -> None:
         """Free the tags, once no refusal can replace this response."""

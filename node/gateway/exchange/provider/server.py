@@ -27,6 +27,7 @@ import structlog
 
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import get_grant
+from contracts.request_signatures import RequestSignature
 from ledger.errors import Malformed
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.external_receipts import ReceiptPreparer
@@ -279,9 +280,14 @@ class Provider:
         Raises:
             RpcError: The request was refused or failed, or the release was stopped.
         """
-        request = await self._admit(sender, body)
+        request, signature = await self._admit(sender, body)
         preparation = Preparation(
-            request, sender=sender, call=call, prepare=self._prepare, on_done=self._finish
+            request,
+            signature=signature,
+            sender=sender,
+            call=call,
+            prepare=self._prepare,
+            on_done=self._finish,
         )
         self._preparations[request.exchange_id] = preparation
         exchange = await preparation.wait()
@@ -337,7 +343,7 @@ class Provider:
             self._table.stop(exchange, RpcError("cancelled", CLOSED))
         yield b""
 
-    async def _admit(self, sender: bytes, body: bytes) -> ExchangeRequest:
+    async def _admit(self, sender: bytes, body: bytes) -> tuple[ExchangeRequest, RequestSignature]:
         """Authenticate a new request, and take a concurrency slot for it. Nothing is recorded."""
         signed, request = self._authorizer.parse(sender, body)
         self._check_ready()
@@ -352,7 +358,7 @@ class Provider:
                 await self._author.identity.wait_for_record_key()  # or there could be no receipt
                 await self._vault.ready()
                 self._check_ready()  # `stop` must see every exchange that starts
-                self._authorizer.authenticate(signed, request)
+                signature = self._authorizer.authenticate(sender, signed, request)
                 # A flood can push the id of a long read out of the authorizer's cache.
                 is_running = request.exchange_id in self._preparations
                 if is_running or not self._authorizer.claim_id(request.exchange_id):
@@ -360,7 +366,7 @@ class Provider:
         except BaseException:
             self._table.slots.release(request.consumer)
             raise
-        return request
+        return request, signature
 
     def _check_ready(self) -> None:
         reason = STOPPING if self._tasks.is_stopping else self._readiness.find_not_ready_reason()
@@ -396,7 +402,7 @@ class Provider:
                 prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
             # 8. Certify the receipt.
             on_stall = partial(preparation.fail_waiters, TIMED_OUT.code, TIMED_OUT.detail)
-            exchange = await self._certifier.certify(prepared, on_stall)
+            exchange = await self._certifier.certify(prepared, preparation.signature, on_stall)
             return exchange
         finally:
             # 9. Keep or give back what was counted.

@@ -184,7 +184,7 @@ class WriteExecutor:
         try:
             prepared = await self._builder.prepare(job, in_thread)
             on_stall = partial(preparation.fail_waiters, "not-ready", STALLED)
-            return await self._certifier.certify(prepared, on_stall)
+            return await self._certifier.certify(prepared, preparation.signature, on_stall)
         except RpcError as error:
             if is_failure(error.code):
                 raise RpcError("not-ready", f"{error.detail} ({error.code})") from None

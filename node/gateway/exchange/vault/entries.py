@@ -8,6 +8,7 @@ from typing import Literal
 import msgspec
 
 from contracts.exchanges import ActorKind, TagGroup
+from contracts.request_signatures import RequestSignature
 from node.gateway.exchange.messages import ReleaseHeader, SubjectProofs
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope
@@ -25,6 +26,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
         subjects_epoch: Epoch of the tag key, or 0 if the dataset has no subject field.
         application: The consumer's application, as in the receipt.
         prepared_height: The ledger's height when the receipt was built. It is in a later block.
+        request_signature: Proves that the consumer asked. None for an external exchange.
     """
 
     grant_id: bytes
@@ -37,6 +39,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
     subjects_epoch: int
     application: str | None = None
     prepared_height: int = 0
+    request_signature: RequestSignature | None = None
 
 
 class StoredFailure(msgspec.Struct, frozen=True, array_like=True):

@@ -6,9 +6,10 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter, Path, Query, Request, Response
 
 from node.gateway.exchange.openings import build_bundle_openings
-from node.gateway.exchange.vault.entries import ConsumerEntry
+from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.web.handlers import exchange_history, exchanges
 from node.web.handlers.problems import Problem
+from node.web.handlers.proofs import find_served_receipt
 from node.web.handlers.schemas.sharing import (
     DryRunResult,
     ExchangePage,
@@ -96,14 +97,24 @@ async def get_bundle(
     exchange_id: Annotated[Hex32, Path()],
     reason: ReasonQuery = "",
 ) -> Response:
-    """Get the evidence bundle of an exchange that this node requested, without the content.
+    """Get the evidence bundle of an exchange that this node requested or served, without content.
 
-    It has the openings of request, case and official, so access is limited and logged as for the
-    exchange itself. A pending acknowledgement is recorded first, unless the ledger is unavailable.
+    The consumer's bundle has the openings of request, case and official, so access is limited and
+    logged as for the exchange itself. A pending acknowledgement is recorded first, unless the
+    ledger is unavailable.
+
+    The provider's bundle has no openings, but the consumer's signature on the request. Stewards
+    and auditors can get it until the retention ends.
     """
-    summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
     exchange = bytes.fromhex(exchange_id)
+    await department.vault.ready()
     entry = await run_sync(department.vault.entries.get, exchange)
+    if isinstance(entry, ProviderEntry) and token.role != "app":
+        record_id = await run_sync(find_served_receipt, department, token, exchange, entry)
+        return await build_bundle_response(
+            department, request, exchange, record_id, signature=entry.request_signature
+        )
+    summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
     if not isinstance(entry, ConsumerEntry) or entry.receipt_record is None:
         if summary.failure is None:
             raise Problem("no-openings", "the exchange is in progress, or its result was lost")

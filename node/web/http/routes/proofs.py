@@ -12,6 +12,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import BundleOpenings
+from contracts.request_signatures import RequestSignature
 from node.replication.runtime.prover import NotCertified
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
@@ -94,12 +95,16 @@ async def build_bundle_response(
     request: Request,
     exchange_id: bytes,
     receipt_record: bytes,
-    openings: BundleOpenings,
+    openings: BundleOpenings | None = None,
+    *,
+    signature: RequestSignature | None = None,
 ) -> Response:
     """Return the evidence bundle of an exchange, which the caller may see. Raises Problem."""
 
     def build(prover: Prover) -> bytes:
-        return prover.bundle(exchange_id, receipt_record, openings, leaves_max=BUNDLE_LEAVES_MAX)
+        return prover.bundle(
+            exchange_id, receipt_record, openings, signature=signature, leaves_max=BUNDLE_LEAVES_MAX
+        )
 
     await department.consumer.acknowledger.flush(exchange_id)
     await wait_until_certified(department.node)

@@ -17,7 +17,9 @@ def create_preparation() -> Preparation:
     async def prepare(_: Preparation) -> Any:
         return "certified"
 
-    return Preparation(Mock(timeout_ms=0), sender=b"", call=None, prepare=prepare, on_done=Mock())
+    return Preparation(
+        Mock(timeout_ms=0), signature=Mock(), sender=b"", call=None, prepare=prepare, on_done=Mock()
+    )
 
 
 @pytest.mark.parametrize(
