@@ -1,20 +1,29 @@
-"""Verifies an evidence bundle, and describes its exchange in plain words. Performs no I/O.
+"""Verifies an evidence bundle, and derives who has signed what. Performs no I/O.
 
-The receipt ties the parts together: each other part must name it, or open one of its commitments.
-Whoever holds the file can remove an optional part, so a missing part is never reported as a fact
-about the exchange. `client/concordat_client/browser/bundle.js` derives the same facts.
+The receipt ties the parts together: each other part must name it, sign what it contains, or open
+one of its commitments. The file's holder can remove an optional part, so a missing part is never
+reported as a fact about the exchange. The Python client and the browser derive the same facts.
 
 Bundles are unrelated to the evidence of equivocation in `audit.evidence`.
 """
 
-import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
+from audit.proofs.bundle_text import describe_bundle
 from audit.proofs.certified_view import CertifiedView, Description
-from audit.proofs.format import BundleStatement, InvalidProof, ItemPart, OpenedResponse
+from audit.proofs.format import (
+    BundleStatement,
+    InvalidProof,
+    ItemPart,
+    OpenedResponse,
+    RequestSignaturePart,
+    SignedItemPart,
+    StatePart,
+)
 from contracts.catalogue import get_dataset
+from contracts.consortium import KeyState, get_record_key
 from contracts.exchanges import (
     ROWS_MEDIA_TYPE,
     Acknowledgement,
@@ -27,23 +36,17 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, GrantRequest
 from contracts.registry import decode_body
+from contracts.request_signatures import RequestSummary, is_revoked_before
 from contracts.services import CALL_MEDIA_TYPE
-from contracts.state import dataset_key
-from contracts.text_formatting import escape_control_characters
-from contracts.vocabularies import explain_term
+from contracts.state import dataset_key, record_key_key
+from contracts.writes import WriteOutcome
+from ledger import signatures
 from ledger.codec import encode
-from ledger.timestamps import format_time
+from ledger.records import parse_leaf
 from ledger.tree import leaf_hash, matches_head
 
 ContentReader = Callable[[str], Iterable[bytes]]
 """Returns the chunks of separate content, given the media type that it should have."""
-
-_CONTENT_SENTENCES = {
-    "matches": "The attached content matches: it is exactly what was released.",
-    "does-not-match": "The attached content DOES NOT MATCH what was released. Do not rely on it.",
-    "not-attached": "The content is not attached.",
-    "no-opening": "The attached content cannot be checked: this file has no opening for it.",
-}
 
 
 def verify_bundle(
@@ -75,10 +78,13 @@ def verify_bundle(
     _require(not ack or ack == build_acknowledgement(receipt, record.record_id, ack.outcome_record))
     void = verify_follow_up(statement.void, "exchange.voids")
     write = _verify_outcome(statement, certified, (grant.grant_id, receipt.exchange_id), ack)
+    if signed := statement.request_signature:
+        _verify_request_signature(signed, record.header.ledger_id, grant, line.version, receipt)
     first_ledger_id, response = certified.first_ledger_id, (write or receipt).response
     facts = {
         "exchange_id": receipt.exchange_id.hex(),
         "first_ledger_id": first_ledger_id.hex(),
+        "height": header.height,
         "time_ms": header.time_ms,
         "provider": terms.provider,
         "consumer": grant.consumer,
@@ -100,26 +106,102 @@ def verify_bundle(
         **_verify_openings(
             statement, first_ledger_id, receipt, terms, write and write.request.call
         ),
-        "write": write
-        and {
-            "operation": write.request.operation,
-            "outcome": write.outcome,
-            "status": write.status,
-        },
+        "write": write and _get_write_facts(write),
         "response": response and response.hex(),
         "content": _match_content(statement.openings.response, content, first_ledger_id, response),
         "is_acknowledged": ack is not None,
         "void": void and {"reason": void.reason, "delivered_bytes": void.delivered_bytes},
         "grant_voids": grant.voided,
+        **_verify_signers(statement, certified, grant, header.height, ack),
     }
-    # An opening can be any text, and a line break in it would pass for another sentence.
-    sentences = chain(_describe_release(facts), _describe_delivery(facts))
-    return tuple(" ".join(escape_control_characters(s).splitlines()) for s in sentences), facts
+    return describe_bundle(facts), facts
 
 
 def _require(belongs: bool) -> None:
     if not belongs:
         raise InvalidProof("bundle", "one of its parts does not belong to its receipt")
+
+
+def _verify_request_signature(
+    signed: RequestSignaturePart, ledger_id: bytes, grant: Grant, version: int, receipt: Receipt
+) -> None:
+    """Verify that the signed request is the one that the receipt describes."""
+    mismatch = InvalidProof("bundle", "the request's signature does not match the receipt")
+    if receipt.actor is None:
+        raise mismatch
+    summary = RequestSummary(
+        consumer=grant.consumer,
+        created_ms=signed.created_ms,
+        exchange_id=receipt.exchange_id,
+        grant_id=grant.grant_id,
+        grant_version=version,
+        request=receipt.request,
+        case=receipt.case,
+        actor=receipt.actor,
+        application=receipt.application,
+        digest=signed.digest,
+    )
+    if not signatures.verify(signed.key, summary.statement(ledger_id), signed.signature):
+        raise mismatch
+
+
+def _verify_signers(
+    statement: BundleStatement,
+    certified: CertifiedView,
+    grant: Grant,
+    height: int,
+    acknowledgement: Acknowledgement | None,
+) -> dict[str, Any]:
+    """Return who held each key, and what the consumer's keys therefore prove.
+
+    A signature binds the consumer unless the provider or the provider's host held the key, or the
+    key was revoked before the receipt's block, which has this `height`.
+    """
+    receipt_key = _verify_item_key(certified, statement.receipt)
+    providers = {grant.request.provider, receipt_key.host} - {None}
+
+    def describe(key: KeyState) -> dict[str, Any]:
+        _require(key.department == grant.consumer)
+        binds = key.host not in providers and not is_revoked_before(key, height)
+        return {"host": key.host, "revoked_height": key.revoked_height, "binds_consumer": binds}
+
+    keys: dict[str, Any] = {
+        "receipt": {"host": receipt_key.host, "revoked_height": receipt_key.revoked_height},
+        "request": None,
+        "acknowledgement": None,
+    }
+    is_signed = is_delivered = False
+    if signed := statement.request_signature:
+        key = _verify_key(certified, signed.key, signed.key_state)
+        _require(key.since_height <= height)
+        keys["request"] = describe(key)
+        is_signed = keys["request"]["binds_consumer"]
+    if statement.acknowledgement and acknowledgement:
+        keys["acknowledgement"] = describe(_verify_item_key(certified, statement.acknowledgement))
+        has_details = acknowledgement.response is not None  # not so for an external exchange
+        is_delivered = keys["acknowledgement"]["binds_consumer"] and has_details
+    return {
+        "keys": keys,
+        "requested_ms": signed.created_ms if signed else None,
+        "is_request_proven": is_signed or is_delivered,
+        "is_delivery_proven": is_delivered,
+    }
+
+
+def _verify_item_key(certified: CertifiedView, part: SignedItemPart) -> KeyState:
+    return _verify_key(certified, parse_leaf(part.record.leaf).header.key, part.key_state)
+
+
+def _verify_key(certified: CertifiedView, key: bytes, part: StatePart) -> KeyState:
+    certified.verify_state(record_key_key(key), part)
+    state = get_record_key(certified, key)
+    if state is None:
+        raise InvalidProof("bundle", "it has a signature by a key that was never enrolled")
+    return state
+
+
+def _get_write_facts(write: WriteOutcome) -> dict[str, Any]:
+    return {"operation": write.request.operation, "outcome": write.outcome, "status": write.status}
 
 
 def _verify_outcome(
@@ -197,7 +279,7 @@ def _match_content(
     first_ledger_id: bytes,
     response: bytes | None,
 ) -> str:
-    """Return a key of `_CONTENT_SENTENCES`."""
+    """Return "matches", "does-not-match", "not-attached" or "no-opening"."""
     if opened is None:
         return "not-attached" if content is None else "no-opening"
     # Otherwise the first chunk of a file could pass for a head, and the rest for the whole file.
@@ -216,76 +298,3 @@ def _match_content(
         first_ledger_id, blinding=opened.blinding, media_type=opened.media_type, hashes=hashes
     )
     return "matches" if computed == response else "does-not-match"
-
-
-def _quote(text: str | None) -> str:
-    return "not disclosed in this file" if text is None else json.dumps(text, ensure_ascii=False)
-
-
-def _describe_official(official: dict[str, str] | None) -> str:
-    """Describe who acted. The kind comes first, because an application chooses the name."""
-    if official is None:
-        return f"Official: {_quote(None)}."
-    name = _quote(official["name"])
-    if official["kind"] == "authenticated":
-        return f"Official, authenticated by the node: {name}."
-    if official["kind"] == "named":
-        return f"Official, named by an application: {name}."
-    return f"No official named. Application's token: {name}."
-
-
-def _describe_release(facts: dict[str, Any]) -> Iterator[str]:
-    provider, consumer, time = facts["provider"], facts["consumer"], format_time(facts["time_ms"])
-    dataset = f"{_quote(facts['title'])} ({provider}/{facts['dataset']})"
-    recorded = f"On {time}, {provider} recorded a receipt for data from {dataset} for {consumer}."
-    if facts["is_reported"]:
-        yield f"On {time}, {provider} reported releasing data from {dataset} to {consumer}."
-        yield "The exchange took place in another system. The ledger proves only the report."
-    elif write := facts["write"]:
-        yield f"On {time}, {consumer} filed {write['operation']} with {dataset}."
-        status = f" (HTTP status {write['status']})" if write["status"] else ""
-        yield f"{provider} certified the outcome: {write['outcome']}{status}."
-    elif facts["void"]:
-        yield recorded
-    elif facts["is_service"] and facts["content"] != "matches":
-        yield f"On {time}, {consumer} called the service {dataset}, under a receipt by {provider}."
-        yield "If the call was a write, this file does not show its outcome."
-    elif facts["grant_voids"] and not facts["is_acknowledged"]:  # the read may have failed
-        yield recorded
-    else:
-        yield f"On {time}, {provider} released data from {dataset} to {consumer}."
-    amount = f", up to {facts['rows']} rows" if facts["rows"] else ""
-    if amount and facts["mode"] == "export":  # the consumer's node does not parse a file
-        amount += f" according to {provider}"
-    yield f"Exchange {facts['exchange_id']}: access mode {facts['mode']}{amount}."
-    kind = "Emergency grant" if facts["is_emergency"] else "Grant"
-    yield f"{kind} {facts['grant_id']}, version {facts['version']}, was in force."
-    yield f"Purpose: {explain_term(facts['purpose'], facts['description'])}."
-    yield f"Legal basis: {explain_term(facts['legal_basis'], facts['legal_reference'])}."
-    yield f"Case: {_quote(facts['case'])}."
-    yield _describe_official(facts["official"])
-    if facts["application"]:
-        yield f"The application {facts['application']} requested it."
-    if facts["fields"]:
-        yield f"Requested fields: {', '.join(facts['fields'])}."
-    yield f"Request: {facts['query'] or _quote(None)}."
-
-
-def _describe_delivery(facts: dict[str, Any]) -> Iterator[str]:
-    yield _CONTENT_SENTENCES[facts["content"]]
-    if facts["is_acknowledged"] and facts["is_reported"]:
-        yield (
-            f"{facts['consumer']} confirmed only that an exchange with this ID took place. "
-            f"Its details are the statement of {facts['provider']}."
-        )
-    elif facts["is_acknowledged"]:
-        yield f"{facts['consumer']} acknowledged the exchange."
-    else:
-        yield "This file has no acknowledgement. The ledger may have one."
-    if void := facts["void"]:
-        yield (
-            f"{facts['provider']} voided the receipt, after sending at most "
-            f"{void['delivered_bytes']} bytes: {_quote(void['reason'])}."
-        )
-    elif facts["grant_voids"] and not facts["is_acknowledged"]:
-        yield "Some receipts under this grant were voided. This file does not rule out this one."

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import click
+from msgspec.structs import replace
 
 from audit.leaves import read_ledger_id
 from audit.mirror.reader import read_mirror_genesis
 from audit.proofs.build import Prover
-from audit.proofs.format import BundleOpenings, BundleStatement, parse_proof
+from audit.proofs.format import BundleOpenings, BundleStatement, ReceiptStatement, parse_proof
 from audit.sources.loader import check_ledger, is_live
 from audit.sources.mirror_source import MirrorSource, read_status
 from audit.sources.replayed_source import with_derived_keys
@@ -23,7 +24,7 @@ from cli.client import (
     resolve_target,
     target_options,
 )
-from cli.output import CommandError, ExitCode, Output, console, format_option
+from cli.output import CommandError, ExitCode, Output, console, error_console, format_option
 from cli.proof_files import (
     GenesisOption,
     check_path_is_free,
@@ -33,6 +34,7 @@ from cli.proof_files import (
 )
 from common.click_help import CommandWithLists
 from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
+from contracts.request_signatures import RequestSignature
 from ledger.records import parse_leaf
 from ledger.signatures import self_test
 from ledger.store_keys import KeyValueReader
@@ -75,9 +77,10 @@ ACKNOWLEDGEMENT_WAIT_S = 3.0
 )
 @click.option(
     "--openings-from",
-    "consumer_url",
+    "party_url",
     metavar="URL",
-    help="For a bundle: the consumer's node, which discloses the request, case and official.",
+    help="For a bundle: the node of either party. The consumer's discloses the query, case and "
+    "official. The provider's adds only the consumer's signature on the request.",
 )
 @ReasonOption
 @target_options
@@ -87,7 +90,7 @@ def prove(
     arguments: tuple[str, ...],
     genesis_path: Path | None,
     path: Path,
-    consumer_url: str | None,
+    party_url: str | None,
     reason: str,
     token: str | None,
     output: Output,
@@ -100,8 +103,11 @@ def prove(
     (RFC 9162 §2.1.4), which is for other transparency-log tools.
 
     A bundle discloses no personal data unless you pass --openings-from, with an auditor token of
-    that node. The node logs the disclosure on the ledger. For a bundle from a running node, the
-    command first waits three seconds, in case the exchange has yet to be acknowledged.
+    the consumer's node. That node logs the disclosure on the ledger.
+
+    To prove that the consumer asked, name the provider's node as TARGET or in --openings-from. For
+    a bundle from a running node, the command first waits three seconds, in case the exchange has
+    yet to be acknowledged.
 
     If several receipts have the exchange ID, the command writes a numbered file for each, such as
     bundle-1.json, and exits with 1.
@@ -113,9 +119,9 @@ def prove(
     """
     argument_names, _ = KINDS[kind]
     arguments, target = _split_target(kind, arguments)
-    if consumer_url and kind != "bundle":
+    if party_url and kind != "bundle":
         raise click.UsageError("--openings-from applies only to a bundle")
-    if consumer_url and is_live(target) and target.rstrip("/") != consumer_url.rstrip("/"):
+    if party_url and is_live(target) and target.rstrip("/") != party_url.rstrip("/"):
         raise click.UsageError("both nodes would receive the token: use a mirror as TARGET")
     check_path_is_free(path)
     self_test()
@@ -132,8 +138,13 @@ def prove(
         prover = Prover(genesis, store)
         values = list(_parse_arguments(store, argument_names, arguments))
         if kind == "bundle":
-            consumer = connect(consumer_url, token) if consumer_url else None
-            proofs = _prove_bundles(prover, values[0], consumer, reason)
+            receipts = prover.find_receipts(values[0])
+            supplied = None
+            if party_url:
+                supplied = _fetch_bundle(connect(party_url, token), values[0], reason)
+            elif is_live(target):
+                supplied = _fetch_if_provider(connect(target, token), values[0], receipts)
+            proofs = _prove_bundles(prover, values[0], receipts, supplied)
         elif kind == "receipt":
             proofs = [prover.prove_receipt(each) for each in prover.find_receipts(values[0])]
         else:
@@ -161,16 +172,21 @@ def _split_target(kind: str, words: tuple[str, ...]) -> tuple[tuple[str, ...], s
 
 
 def _prove_bundles(
-    prover: Prover, exchange_id: bytes, consumer: Client | None, reason: str
+    prover: Prover,
+    exchange_id: bytes,
+    receipts: Sequence[ReceiptStatement],
+    supplied: BundleStatement | None,
 ) -> list[bytes]:
-    """Return a bundle for each receipt. Only the one that the consumer received gets openings."""
-    receipts = prover.find_receipts(exchange_id)
-    if consumer is None:
-        return [prover.prove_bundle(each, None) for each in receipts]
-    record_id, openings = _fetch_openings(consumer, exchange_id, reason)
+    """Return a bundle for each receipt. One gets the openings or signature from a party's node."""
+    if supplied is None:
+        return [prover.prove_bundle(each) for each in receipts]
+    signature = None
+    if part := supplied.request_signature:
+        signature = RequestSignature(part.created_ms, part.digest, part.key, part.signature)
+    record_id = parse_leaf(supplied.receipt.record.leaf).record_id
     others = [each for each in receipts if parse_leaf(each.record.leaf).record_id != record_id]
-    received = prover.bundle(exchange_id, record_id, openings)
-    return [received, *(prover.prove_bundle(each, None) for each in others)]
+    completed = prover.bundle(exchange_id, record_id, supplied.openings, signature=signature)
+    return [completed, *(prover.prove_bundle(each) for each in others)]
 
 
 def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
@@ -189,13 +205,27 @@ def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
     )
 
 
-def _fetch_openings(node: Client, exchange_id: bytes, reason: str) -> tuple[bytes, BundleOpenings]:
-    """Return the id of the receipt's record that the consumer received, and its openings."""
+def _fetch_if_provider(
+    node: Client, exchange_id: bytes, receipts: Sequence[ReceiptStatement]
+) -> BundleStatement | None:
+    """Fetch the bundle with the consumer's signature, if this is the provider's node."""
+    providers = {parse_leaf(each.record.leaf).header.department for each in receipts}
+    try:
+        if providers == {node.get("/v1/whoami")["department"]}:
+            # A department is both parties when its portal reads its own access log.
+            return replace(_fetch_bundle(node, exchange_id, ""), openings=BundleOpenings())
+    except CommandError as error:
+        error_console.print(f"warning: the bundle lacks the consumer's signature: {error.message}")
+    return None
+
+
+def _fetch_bundle(node: Client, exchange_id: bytes, reason: str) -> BundleStatement:
+    """Return the bundle from a party's node, without verifying it."""
     path = f"/v1/exchanges/{exchange_id.hex()}/bundle"
     bundle = parse_proof(node.request("GET", path, parameters={"reason": reason}).content).statement
     if not isinstance(bundle, BundleStatement):
         raise CommandError(f"{node.url} did not return an evidence bundle", "Check the URL.")
-    return parse_leaf(bundle.receipt.record.leaf).record_id, bundle.openings
+    return bundle
 
 
 def _parse_arguments(

@@ -18,7 +18,8 @@ offline. Every error is a `ConcordatError` with a code and a remedy.
     models, errors                 result types and exceptions
     downloads                      the temporary file of an export
     receipts, proofs, commitments  verification of receipts, proof files and rows
-    bundles                        adds the content to an evidence bundle
+    certified_block                verification of the records and state values in a proof
+    bundles, bundle_verifier       saving and verification of evidence bundles
     trust, checkpoint_store        the ledger's voters, and the latest verified checkpoint
     formats, encoding, hashing     wire formats, as specified in docs/reference/formats.md
 """

@@ -643,7 +643,7 @@ class AsyncClient:
         """Save the evidence bundle of an exchange, for `concordat audit check` or `/verify`.
 
         No node keeps the content, so call this while you have it. The file contains personal data.
-        With a genesis file, its receipt is verified; `concordat audit check` verifies all of it.
+        With a genesis file, the bundle is verified before the content is added.
 
         Args:
             result: What `exchange`, `export` or `call` returned.
@@ -666,11 +666,11 @@ class AsyncClient:
         return await to_thread(write)
 
     async def _fetch_bundle(self, path: str, exchange_id: str | None = None) -> dict[str, Any]:
-        """Fetch an evidence bundle. With a genesis file, verify its receipt."""
+        """Fetch an evidence bundle. With a genesis file, verify it."""
         bundle = await self._get_json(path)
         match bundle:
-            case {"statement": {"kind": "bundle", "receipt": dict(receipt)}}:
-                proof = encode_document(bundle | {"statement": {"kind": "receipt", **receipt}})
+            case {"statement": {"kind": "bundle"}}:
+                proof = encode_document(bundle)
             case _:
                 raise ResponseMismatch("it is not an evidence bundle")
         if self._trust is not None:

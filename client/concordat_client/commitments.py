@@ -20,6 +20,12 @@ CHUNK_BYTES = 262_144
 """A chunk ends with the first row that brings its size to at least this many bytes."""
 
 
+def commit(first_ledger_id: bytes, role: str, blinding: bytes, content: bytes) -> bytes:
+    """Compute the 32-byte commitment to `content` in a role, such as "request"."""
+    prefix = f"concordat/commitment/v1\x00{role}\x00".encode()
+    return digest(prefix, first_ledger_id, blinding, content)
+
+
 def verify_response_commitment(result: ExchangeResult, receipt: dict[str, Any]) -> None:
     """Verify that a result has exactly the rows that its receipt commits to.
 
@@ -56,10 +62,9 @@ def _opens_response(receipt: dict[str, Any], opening: str, media_type: str, root
         blinding = bytes.fromhex(opening)
     except (TypeError, ValueError):
         raise InvalidProof("the node sent no valid opening of the response commitment") from None
-    tag = b"concordat/commitment/v1\x00response\x00"
     first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     content = msgpack.packb([media_type, root])
-    return bool(digest(tag, first_ledger_id, blinding, content).hex() == receipt["response"])
+    return bool(commit(first_ledger_id, "response", blinding, content).hex() == receipt["response"])
 
 
 def _split_into_chunks(rows: Iterable[Sequence[Value]]) -> list[list[Sequence[Value]]]:
@@ -95,11 +100,10 @@ def verify_request_commitment(
         blinding = bytes.fromhex(result.request_blinding)
     except (TypeError, ValueError):
         raise InvalidProof("the node sent no valid opening of the request commitment") from None
-    tag = b"concordat/commitment/v1\x00request\x00"
     first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     has_other_fields = bool(fields) and list(fields or ()) != result.fields
     if (
         has_other_fields
-        or digest(tag, first_ledger_id, blinding, content).hex() != receipt["request"]
+        or commit(first_ledger_id, "request", blinding, content).hex() != receipt["request"]
     ):
         raise InvalidProof("the result belongs to another query")

@@ -81,6 +81,18 @@ def boolean(value: Any) -> bool:
     return value
 
 
+def any_string(value: Any) -> str:
+    """Validate a string that is not signed text, and so may have any characters."""
+    if not isinstance(value, str):
+        raise InvalidProof("a value is not a string")
+    return value
+
+
+def ignored(value: Any) -> Any:
+    """Accept a certified value that this package does not interpret."""
+    return value
+
+
 def octets(minimum: int = 0, maximum: int = NATURAL_END) -> Validator:
     """Return a validator for a byte string whose length is within these inclusive bounds."""
 

@@ -4,10 +4,12 @@ from typing import Any
 
 from .encoding import (
     Validator,
+    any_string,
     array,
     base64_bytes,
     boolean,
     fields,
+    ignored,
     literal,
     members,
     natural,
@@ -168,6 +170,42 @@ RECEIPT = fields(
     actor=optional(HASH),
     application=optional(NAME),
 )
+SUMMARY_LINES = fields(
+    lines=array(fields(grant_id=HASH, count=number(1, 10_000), items_root=HASH), maximum=16)
+)
+ACKNOWLEDGEMENT = fields(
+    tag=literal(2),
+    exchange_id=HASH,
+    receipt_record=HASH,
+    request=optional(HASH),
+    response=optional(HASH),
+    outcome_record=optional(HASH),
+)
+VOID = fields(
+    tag=literal(3),
+    exchange_id=HASH,
+    receipt_record=HASH,
+    delivered_bytes=natural,
+    reason=text(minimum=1, maximum=200),
+)
+AMENDMENT = fields(grant_id=HASH, request=REQUEST)
+WRITE_OUTCOME = fields(
+    request=fields(
+        write_id=HASH,
+        grant_id=HASH,
+        consumer=NAME,
+        application=optional(NAME),
+        dataset=NAME,
+        operation=text(),
+        node_id=HASH,
+        exchange_id=HASH,
+        call=HASH,
+    ),
+    outcome=literal("completed", "rejected", "unknown"),
+    status=optional(number(200, 599)),
+    response=optional(HASH),
+)
+
 # Part 10: state values.
 
 _EVENT = fields(height=natural, time_ms=natural, department=NAME, actor=text())
@@ -236,6 +274,42 @@ GRANT = fields(
         )
     ),
 )
+DATASET = fields(
+    publisher=NAME,
+    offer=fields(
+        name=NAME,
+        classification=ignored,
+        sharing=_SHARING,
+        authoritative=boolean,
+        co_approvers=ignored,
+        derived_from=ignored,
+        delivery=literal("nodes", "external"),
+        retention_ms=ignored,
+    ),
+    title=text(),
+    fields=ignored,
+    subject_field=ignored,
+    document=HASH,
+    version=natural,
+    status=ignored,
+    changed_height=natural,
+    derivations=natural,
+    about=ignored,
+    subject_kinds=ignored,
+    change_field=ignored,
+    pinned=ignored,
+    service=ignored,
+    earlier_retentions=ignored,
+    translations=TRANSLATIONS,
+    nested_since=ignored,
+)
+KEY_STATE = fields(
+    department=NAME,
+    holder=text(maximum=200),
+    since_height=natural,
+    revoked_height=optional(natural),
+    host=optional(NAME),
+)
 NODE_STATE = fields(
     department=NAME, description=NODE, since_height=natural, retired_height=optional(natural)
 )
@@ -250,17 +324,53 @@ STATE_PART = members(
     siblings=base64_bytes(octets(0, 256 * 32)),
     other=optional(members(key_hash=base64_bytes(HASH), value_hash=base64_bytes(HASH))),
 )
+_BYTES = base64_bytes(octets())
+_BLINDING = base64_bytes(HASH)
+_BLOCK = members(header=_BYTES, path=_PATH)
+_ITEM: dict[str, Validator] = {
+    "item": _BYTES,
+    "line": natural,
+    "item_index": natural,
+    "path": _PATH,
+    "record": RECORD_PART,
+}
+_SIGNED_ITEM = members(**_ITEM, key_state=STATE_PART)
+_REQUEST_SIGNATURE = members(
+    created_ms=natural,
+    digest=base64_bytes(HASH),
+    key=base64_bytes(HASH),
+    signature=base64_bytes(SIGNATURE),
+    key_state=STATE_PART,
+)
+_ACTOR_KIND = literal("authenticated", "named", "application")
+_OPENED_TEXT = members(text=any_string, blinding=_BLINDING)
+_OPENED_RESPONSE = members(
+    media_type=any_string, blinding=_BLINDING, head=optional(_BYTES), chunks=optional(array(_BYTES))
+)
+_OPENINGS = members(
+    request=optional(members(fields=array(any_string), query=any_string, blinding=_BLINDING)),
+    case=optional(_OPENED_TEXT),
+    official=optional(members(kind=_ACTOR_KIND, name=any_string, blinding=_BLINDING)),
+    call=optional(_OPENED_TEXT),
+    response=optional(_OPENED_RESPONSE),
+)
 STATEMENTS: dict[str, dict[str, Validator]] = {
     "record": {"record": RECORD_PART},
-    "receipt": {
-        "item": base64_bytes(octets()),
-        "line": natural,
-        "item_index": natural,
-        "path": _PATH,
-        "record": RECORD_PART,
-    },
+    "receipt": _ITEM,
     "grant": {"grant_id": HEX_ID, "state": STATE_PART},
     "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
+    "bundle": {
+        "receipt": _SIGNED_ITEM,
+        "block": _BLOCK,
+        "grant": STATE_PART,
+        "events": array(RECORD_PART),
+        "dataset": STATE_PART,
+        "request_signature": optional(_REQUEST_SIGNATURE),
+        "acknowledgement": optional(_SIGNED_ITEM),
+        "void": optional(members(**_ITEM)),
+        "outcome": optional(RECORD_PART),
+        "openings": _OPENINGS,
+    },
 }
 
 
@@ -282,7 +392,6 @@ _CERTIFICATE = members(
         maximum=128,
     ),
 )
-_BLOCK = members(header=base64_bytes(octets()), path=_PATH)
 PROOF = members(
     format=literal("concordat/proof/1"),
     ledger_id=HEX_ID,

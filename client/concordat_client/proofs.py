@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from . import formats
+from .bundle_verifier import verify_bundle
+from .certified_block import CertifiedBlock
 from .encoding import (
     File,
     parse_canonical_json,
@@ -23,8 +25,8 @@ from .encoding import (
     unpack,
 )
 from .errors import InvalidProof
-from .hashing import is_valid_signature, list_head, verify_inclusion
-from .trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot, verify_state_value
+from .hashing import list_head
+from .trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,9 @@ class VerifiedProof:
         time_ms: The Unix time of the certified block.
         signers: The departments whose nodes signed the checkpoint, sorted.
         voters: The number of nodes that were eligible to sign it.
-        facts: The statement as JSON values.
+        facts: The statement as JSON values. A receipt is only the provider's statement. For an
+            evidence bundle, `is_request_proven` and `is_delivery_proven` say whether the consumer
+            has signed too, and `content` is "matches", "does-not-match" or "not-attached".
         anchor: The trust anchor that confirms the checkpoint. Show its date with the result.
     """
 
@@ -76,7 +80,7 @@ def check_proof(
     header, checkpoint, voters = trust.verify_block(content["certificate"], content["block"])
     statement = content["statement"]
     kind = statement["kind"]
-    block = _CertifiedBlock(trust, header, checkpoint)
+    block = CertifiedBlock(trust, header, checkpoint)
     signers = [bytes.fromhex(signer["node_id"]) for signer in content["certificate"]["signers"]]
     return VerifiedProof(
         kind=kind,
@@ -87,17 +91,6 @@ def check_proof(
         facts=to_json_value(_VERIFIERS[kind](block, statement)),
         anchor=trust.confirm(checkpoint, trusted),
     )
-
-
-def verify_record_signature(leaf: bytes, *ledger_ids: bytes) -> dict[str, Any]:
-    """Parse a record leaf, and verify that its author signed it for one of these ledgers."""
-    record = formats.parse_record(leaf)
-    message = b"concordat/record/v1\x00" + record["ledger_id"] + record["header"]
-    if record["ledger_id"] not in ledger_ids:
-        raise InvalidProof("a record belongs to another ledger")
-    if not is_valid_signature(record["key"], message, record["signature"]):
-        raise InvalidProof(f"{record['department']} did not sign a record")
-    return record
 
 
 def receipt_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
@@ -118,55 +111,18 @@ def receipt_facts(record: dict[str, Any], line: dict[str, Any], item: bytes) -> 
     }
 
 
-class _CertifiedBlock:
-    """Verifies records and state values against the roots of a certified block."""
-
-    def __init__(self, trust: TrustRoot, header: Any, checkpoint: Checkpoint) -> None:
-        self._ledger_ids = trust.ledger_ids
-        self._header = header
-        self._checkpoint = checkpoint
-
-    def verify_record(self, part: Any) -> dict[str, Any]:
-        """Verify a record's inclusion and signature, and return it with its `leaf_index`."""
-        size, root = self._checkpoint.tree_size, self._checkpoint.root
-        verify_inclusion(part["leaf"], part["leaf_index"], size, part["path"], root)
-        return verify_record_signature(part["leaf"], *self._ledger_ids) | {
-            "leaf_index": part["leaf_index"]
-        }
-
-    def verify_grant(self, entry: Any) -> Any:
-        """Verify and return a grant. `entry` has its `grant_id` and its `state` proof."""
-        key = b"grant/" + bytes.fromhex(entry["grant_id"])
-        value = verify_state_value(self._header, key, entry["state"])
-        grant = unpack(value, formats.GRANT, bytes_max=256 * 1024)
-        for head in (grant["events"], grant["receipts"]):
-            _validate_list_head(head)
-        return grant
-
-
-def _validate_list_head(head: Any) -> None:
-    if len(head["hashes"]) != head["count"].bit_count():
-        raise InvalidProof("a list head must have one hash for each set bit of its count")
-
-
-def _verify_record(block: _CertifiedBlock, statement: Any) -> Any:
+def _verify_record(block: CertifiedBlock, statement: Any) -> Any:
     record = block.verify_record(statement["record"])
     names = ("record_id", "leaf_index", "department", "actor", "created_ms")
     return {name: record[name] for name in names} | {"record_kind": record["kind"]}
 
 
-def _verify_receipt(block: _CertifiedBlock, statement: Any) -> Any:
-    record = block.verify_record(statement["record"])
-    lines = receipt_lines(record)
-    if statement["line"] >= len(lines):
-        raise InvalidProof("its record has no such receipt line")
-    line, item = lines[statement["line"]], statement["item"]
-    index = statement["item_index"]
-    verify_inclusion(item, index, line["count"], statement["path"], line["items_root"])
-    return receipt_facts(record, line, item)
+def _verify_receipt(block: CertifiedBlock, statement: Any) -> Any:
+    record, line = block.verify_item(statement, "exchange.receipts", formats.RECEIPTS)
+    return receipt_facts(record, line, statement["item"])
 
 
-def _verify_grant(block: _CertifiedBlock, statement: Any) -> Any:
+def _verify_grant(block: CertifiedBlock, statement: Any) -> Any:
     grant = block.verify_grant(statement)
     counts = {"events": grant["events"]["count"], "receipts": grant["receipts"]["count"]}
     return dict(grant) | counts
@@ -191,7 +147,7 @@ def _verify_receipt_lines(grant: Any, lines: Sequence[tuple[bytes, Any]]) -> dic
     return totals
 
 
-def _verify_receipts(block: _CertifiedBlock, statement: Any) -> Any:
+def _verify_receipts(block: CertifiedBlock, statement: Any) -> Any:
     grant = block.verify_grant(statement)
     records = [block.verify_record(entry) for entry in statement["records"]]
     lines = [_find_grant_line(grant, entry) for entry in records]
@@ -211,9 +167,10 @@ def _verify_receipts(block: _CertifiedBlock, statement: Any) -> Any:
     }
 
 
-_VERIFIERS: dict[str, Callable[[_CertifiedBlock, Any], Any]] = {
+_VERIFIERS: dict[str, Callable[[CertifiedBlock, Any], Any]] = {
     "record": _verify_record,
     "receipt": _verify_receipt,
     "grant": _verify_grant,
     "receipts": _verify_receipts,
+    "bundle": verify_bundle,
 }

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from . import formats
+from .certified_block import verify_record_signature
 from .encoding import (
     array,
     fields,
@@ -21,7 +22,7 @@ from .encoding import (
 )
 from .errors import InvalidProof
 from .hashing import merkle_root, root_from_path
-from .proofs import receipt_facts, receipt_lines, verify_record_signature
+from .proofs import receipt_facts, receipt_lines
 from .trust import Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024

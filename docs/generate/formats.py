@@ -406,6 +406,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "exchange formats": partial(
         describe_formats,
         "contracts.exchanges:SignedRequest ExchangeRequest TagGroup",
+        "contracts.request_signatures",
         "contracts.services:Call ResponseHead",
         "contracts.consents:ConsentSet",
         "node.gateway.exchange.messages",

@@ -19,10 +19,14 @@ from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.external_exchanges import external_exchange_id
 from contracts.grants import GrantAmend, GrantApprove, get_grant
+from contracts.keys import KeyAdd, KeyRevoke
+from contracts.request_signatures import RequestSignature, RequestSummary
 from ledger.attachments import items_root
 from ledger.codec import encode
+from ledger.genesis import RecordKey
+from ledger.statements import record_key_statement
 from ledger.tree import leaf_hash
-from support.factories import START_MS
+from support.factories import START_MS, signer
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import GRANT_TERMS, grant_request
 
@@ -32,11 +36,12 @@ ROWS = [["SYN-1", "Ada"], ["SYN-2", -7]]
 
 @dataclass(frozen=True)
 class Exchange:
-    """A receipt on the ledger, with all of its openings."""
+    """A receipt on the ledger, with all of its openings and the request that led to it."""
 
     receipt: exchanges.Receipt
     record_id: bytes
     openings: BundleOpenings
+    summary: RequestSummary
 
 
 class BundleLedger:
@@ -45,6 +50,7 @@ class BundleLedger:
     def __init__(self, branch: Branch, *, is_external: bool = False) -> None:
         self.branch = branch
         self._is_external = is_external
+        self.keys = {name: branch.consortium.record_signer(name) for name in ("health", "housing")}
         fields = tuple(Field(name, "text", name) for name in FIELDS)
         description = Description(
             "Clinic visits",
@@ -63,9 +69,30 @@ class BundleLedger:
 
     def _add(self, department: str, kind: str, body: Any, **attached: Any) -> bytes:
         sign = self.branch.consortium.record
-        record = sign(department, kind, body, created_ms=START_MS + 9_000, **attached)
+        key = self.keys[department] if kind.startswith("exchange.") else None
+        record = sign(department, kind, body, created_ms=START_MS + 9_000, by=key, **attached)
         self.branch.block(record)
         return record.record_id
+
+    def add_key(self, department: str, host: str | None = None) -> None:
+        """Add a key, which signs the department's requests and exchange records from now on."""
+        key = signer(f"{department}/after/{self.keys[department].public_key.hex()}")
+        statement = record_key_statement(
+            self.branch.genesis.ledger_id, department=department, key=key.public_key
+        )
+        body = KeyAdd(RecordKey(key.public_key, "the node"), key.sign(statement), host)
+        self._add(department, "key.add", body)
+        self.keys[department] = key
+
+    def revoke_key(self, key: bytes) -> None:
+        """Revoke one of the consumer's keys."""
+        self._add("housing", "key.revoke", KeyRevoke(key, "rotated"))
+
+    def sign(self, summary: RequestSummary, department: str = "housing") -> RequestSignature:
+        """Sign a request with a department's latest key."""
+        key = self.keys[department]
+        signature = key.sign(summary.statement(self.branch.genesis.ledger_id))
+        return RequestSignature(summary.created_ms, summary.digest, key.public_key, signature)
 
     def exchange(
         self,
@@ -102,9 +129,13 @@ class BundleLedger:
             OpenedActor("named", "经办-7", seed),
             response=OpenedResponse(media_type, seed, None, chunks),
         )
-        return Exchange(
-            receipt, self._add("health", "exchange.receipts", body, items=items), openings
+        assert receipt.actor is not None
+        summary = RequestSummary(
+            *("housing", START_MS, exchange_id, self.grant_id, 1),
+            *(receipt.request, receipt.case, receipt.actor, None, sha256(exchange_id).digest()),
         )
+        record_id = self._add("health", "exchange.receipts", body, items=items)
+        return Exchange(receipt, record_id, openings, summary)
 
     def acknowledge(self, exchange: Exchange) -> None:
         """Record the consumer's acknowledgement."""
@@ -130,8 +161,15 @@ class BundleLedger:
         self._add("housing", "grant.amend", GrantAmend(self.grant_id, request))
         self._add("health", "grant.approve", GrantApprove(self.grant_id, 2))
 
-    def prove(self, exchange: Exchange, openings: BundleOpenings | None = None) -> bytes:
+    def prove(
+        self,
+        exchange: Exchange,
+        openings: BundleOpenings | None = None,
+        signature: RequestSignature | None = None,
+    ) -> bytes:
         """Certify the ledger and build a bundle, by default with all openings and the content."""
         self.branch.certify(self.branch.consortium.departments)
         prover = Prover(self.branch.genesis, self.branch)
-        return prover.bundle(exchange.receipt.exchange_id, None, openings or exchange.openings)
+        return prover.bundle(
+            exchange.receipt.exchange_id, None, openings or exchange.openings, signature=signature
+        )

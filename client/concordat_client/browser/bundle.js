@@ -2,11 +2,11 @@
 //
 //     const { facts } = await verifyBundle(bundle, genesis, voters, contentFile);
 //
-// Each part must name the receipt, or open one of its commitments (formats.md, part 15).
+// Each part must name the receipt, sign what it contains, or open one of its commitments (formats.md, part 15).
 
 import { listHead, verifyKey } from "./access-log.js";
 import { BLOCK, CHECKS, GRANT, HEADER, RECEIPT_LINE, RECORD_PART, REQUEST, STATEMENTS } from "./verify.js";
-import { STATE_PART, arrayOf, bytes, fields, hex, join, members, optional, readRecord } from "./verify.js";
+import { STATE_PART, arrayOf, bytes, fields, hex, isSigned, join, members, number, optional, readRecord } from "./verify.js";
 import { require, sha, stateValue, unhex, unpack, utf8, verify, verifyLeaf } from "./verify.js";
 
 const FILE_CHUNK_BYTES = 1024 * 1024;
@@ -20,6 +20,7 @@ const DATASET = fields(
     "about subject_kinds change_field pinned service earlier_retentions translations nested_since",
   { offer: fields("name classification sharing authoritative co_approvers derived_from delivery retention_ms") },
 );
+const KEY_STATE = fields("department holder since_height revoked_height host");
 const VOID = fields("tag exchange_id receipt_record delivered_bytes reason");
 const WRITE_OUTCOME = fields("request outcome status response", {
   request: fields("write_id grant_id consumer application dataset operation node_id exchange_id call"),
@@ -29,15 +30,20 @@ function string(value) {
   require(typeof value === "string", "wrong-members");
   return value;
 }
-function blinding(value) {
-  require(bytes(value).length === 32, "damaged");
+const sizedBytes = (size) => (value) => {
+  require(bytes(value).length === size, "damaged");
   return bytes(value);
-}
+};
+const blinding = sizedBytes(32);
 function actorKind(value) {
   require(["authenticated", "named", "application"].includes(value), "damaged");
   return value;
 }
 const ITEM_PART = members(STATEMENTS.get("receipt"));
+const SIGNED_ITEM_PART = members({ ...STATEMENTS.get("receipt"), key_state: STATE_PART });
+const REQUEST_SIGNATURE = members({
+  created_ms: number, digest: sizedBytes(32), key: sizedBytes(32), signature: sizedBytes(64), key_state: STATE_PART,
+});
 const OPENED_TEXT = optional(members({ text: string, blinding }));
 const OPENINGS = members({
   request: optional(members({ fields: arrayOf(string), query: string, blinding })),
@@ -47,12 +53,13 @@ const OPENINGS = members({
   response: optional(members({ media_type: string, blinding, head: optional(bytes), chunks: optional(arrayOf(bytes)) })),
 });
 STATEMENTS.set("bundle", {
-  receipt: ITEM_PART,
+  receipt: SIGNED_ITEM_PART,
   block: BLOCK,
   grant: STATE_PART,
   events: arrayOf(RECORD_PART),
   dataset: STATE_PART,
-  acknowledgement: optional(ITEM_PART),
+  request_signature: optional(REQUEST_SIGNATURE),
+  acknowledgement: optional(SIGNED_ITEM_PART),
   void: optional(ITEM_PART),
   outcome: optional(RECORD_PART),
   openings: OPENINGS,
@@ -63,8 +70,16 @@ function requirePart(belongs) {
 }
 const requireEqual = (a, b) => requirePart(a && b && hex(a) === hex(b));
 
-/** Encodes nested arrays of strings and bytes as MessagePack (part 1). */
+function packNumber(value) {
+  if (value < 128) return [value];
+  const width = [1, 2, 4, 8].find((size) => value < 256 ** size);
+  return join([0xcc + Math.log2(width)], unhex(value.toString(16).padStart(2 * width, "0")));
+}
+
+/** Encodes nested arrays of strings, bytes, natural numbers and null as MessagePack (part 1). */
 function pack(value) {
+  if (value === null) return [0xc0];
+  if (typeof value === "number") return packNumber(value);
   const data = typeof value === "string" ? utf8.encode(value) : value;
   const size = data.length;
   const [short, long] = [[size >> 8, size & 255], [size >>> 24, (size >> 16) & 255, (size >> 8) & 255, size & 255]];
@@ -154,11 +169,48 @@ async function verifyReplies(trust, { certificate, statement }, receipt) {
   return { ack, voided: voidPart && (await verifyReply(voidPart, "exchange.voids", 3, VOID)), write };
 }
 
+/** Verifies that the signed request is the one that the receipt describes. */
+async function verifyRequestSignature(signed, ledgerId, consumer, version, receipt) {
+  const { exchange_id, grant_id, request, actor, application } = receipt;
+  const summary = [consumer, signed.created_ms, exchange_id, grant_id, version, request, receipt.case, actor, application, signed.digest];
+  const message = join(utf8.encode("concordat/exchange-request/v1\0"), ledgerId, pack(summary));
+  require(actor && (await isSigned(signed.key, message, signed.signature)), "invalid-request-signature");
+}
+
+/** Returns who held each key, and what the consumer's keys therefore prove. `height` is the receipt's. */
+async function verifySigners(trust, { certificate, statement }, root, { grant, height, ack }) {
+  const readKey = async (key, part) => KEY_STATE(await stateValue(root, "key/", hex(key), part.key_state));
+  const readItemKey = async (part) => readKey((await readRecord(trust, certificate, part.record)).key, part);
+  const receiptKey = await readItemKey(statement.receipt);
+  const describe = ({ department, host, revoked_height }) => {
+    requirePart(department === grant.consumer);
+    const isHeldByProvider = host !== null && [grant.request.provider, receiptKey.host].includes(host);
+    const isRevoked = revoked_height !== null && revoked_height < height;
+    return { host, revoked_height, binds_consumer: !isHeldByProvider && !isRevoked };
+  };
+  const signed = statement.request_signature;
+  const requestKey = signed && (await readKey(signed.key, signed));
+  requirePart(!signed || requestKey.since_height <= height);
+  const keys = {
+    receipt: { host: receiptKey.host, revoked_height: receiptKey.revoked_height },
+    request: signed && describe(requestKey),
+    acknowledgement: ack && describe(await readItemKey(statement.acknowledgement)),
+  };
+  // The acknowledgement of an external exchange has no details.
+  const isDelivered = Boolean(keys.acknowledgement?.binds_consumer && ack.response);
+  return {
+    keys,
+    requested_ms: signed && signed.created_ms,
+    is_request_proven: isDelivered || Boolean(keys.request?.binds_consumer),
+    is_delivery_proven: isDelivered,
+  };
+}
+
 CHECKS.bundle = async (trust, proof, { state_root: root }) => {
   const { certificate, statement } = proof;
   const { firstLedgerId } = trust;
   const receipt = await CHECKS.receipt(trust, { certificate, statement: statement.receipt });
-  const { body, leaf_index: index } = await readRecord(trust, certificate, statement.receipt.record);
+  const { body, leaf_index: index, ledger_id: ledgerId } = await readRecord(trust, certificate, statement.receipt.record);
   const { version, mode } = RECEIPT_LINE(body[0][statement.receipt.line]);
   const header = HEADER(unpack(statement.block.header));
   const end = header.tree_size + header.record_count;
@@ -169,6 +221,8 @@ CHECKS.bundle = async (trust, proof, { state_root: root }) => {
   await verifyKey(root, utf8.encode(`dataset/${terms.provider}/${terms.dataset}`), statement.dataset);
   const { offer, title, service, translations } = DATASET(unpack(statement.dataset.value));
   const { ack, voided, write } = await verifyReplies(trust, proof, receipt);
+  const signed = statement.request_signature;
+  if (signed) await verifyRequestSignature(signed, ledgerId, grant.consumer, version, receipt);
   const [{ response }, opened] = [write ?? receipt, statement.openings.response];
   const { provider, dataset, purpose, description, legal_basis, legal_reference } = terms;
   const { exchange_id, grant_id, application, rows } = receipt;
@@ -176,8 +230,10 @@ CHECKS.bundle = async (trust, proof, { state_root: root }) => {
     exchange_id, grant_id, application, rows, version, mode, title, response,
     provider, dataset, purpose, description, legal_basis, legal_reference,
     ...(await verifyOpenings(statement.openings, firstLedgerId, receipt, terms, write)),
+    ...(await verifySigners(trust, proof, root, { grant, height: header.height, ack })),
     translations: Object.fromEntries(translations),
     first_ledger_id: firstLedgerId,
+    height: header.height,
     time_ms: header.time_ms,
     consumer: grant.consumer,
     is_reported: offer.delivery === "external",

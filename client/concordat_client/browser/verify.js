@@ -305,7 +305,7 @@ const LOW_ORDER = [
 ];
 
 /** Verifies an Ed25519 signature. Rejects low-order points, which allow forgery. */
-async function isSigned(key, message, signature) {
+export async function isSigned(key, message, signature) {
   for (const point of [key, signature.slice(0, 32)]) {
     const y = hex([...point.slice(0, 31), point[31] & 127]);
     if (LOW_ORDER.includes(y) || /^(e[d-f]|f.)(ff){30}7f$/.test(y)) return false;

@@ -28,7 +28,7 @@ from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.credentials.identity import load_identity
 
-UNSUPPORTED_BY_CLIENT = ("bundle.json", "consent.json", "omission.json")
+UNSUPPORTED_BY_CLIENT = ("consent.json", "omission.json")
 
 
 @pytest.fixture(scope="module")

@@ -106,11 +106,11 @@ def omission_proof(branch: Branch) -> bytes:
 
 
 def bundle_proof(branch: Branch) -> bytes:
-    """Build the evidence bundle of an acknowledged query, with all openings and the rows."""
+    """Build the evidence bundle of a signed, acknowledged query, with all openings and rows."""
     ledger = BundleLedger(branch)
     exchange = ledger.exchange("A-17")
     ledger.acknowledge(exchange)
-    return ledger.prove(exchange)
+    return ledger.prove(exchange, signature=ledger.sign(exchange.summary))
 
 
 def consent_proof(branch: Branch) -> bytes:

@@ -41,7 +41,8 @@ FORMATS = {
 """The samples for each file format `concordat/NAME/1`, unless another test mutates it."""
 
 OPTIONAL_PART_REMOVED = re.compile(
-    r"\$\.statement\.(acknowledgement|openings\.(\w+|response\.chunks)): change to None"
+    r"\$\.statement\.(request_signature|acknowledgement|openings\.(\w+|response\.chunks))"
+    r": change to None"
 )
 """Whoever holds an evidence bundle may withhold these parts, and then proves less."""
 
@@ -139,7 +140,7 @@ def show_with_browser(inputs: Sequence[Files]) -> Iterator[object]:
 SAMPLES = ["genesis", "tlog-proof", *(name for names in FORMATS.values() for name in names)]
 VERIFIERS = {
     show_with_auditor: set(SAMPLES),
-    show_with_client: set(SAMPLES) - {"access-log", "bundle", "consent", "omission", "tlog-proof"},
+    show_with_client: set(SAMPLES) - {"access-log", "consent", "omission", "tlog-proof"},
     show_with_browser: {"genesis", "voters", "consistency"}
     | {"record", "receipt", "grant", "bundle", "consent"},
 }

@@ -13,6 +13,7 @@ from typing import Any
 
 import httpx2
 import pytest
+from support.bundle_verdicts import check_bundles
 from support.cluster import Cluster, DemoFailed, Department, build_command, run
 from support.in_process_cluster import ROLES, bootstrap_cluster, get_recovery_key
 from support.proposals import pass_proposal
@@ -20,6 +21,7 @@ from support.runbook_commands import page_command
 from support.write_load import has_converged, verify, wait_for
 
 from cli.output import CommandError
+from ledger.genesis import parse_genesis_file
 from node.web.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
@@ -226,6 +228,19 @@ def test_hosted_departments_exchange_data_with_members_and_each_other(cluster: C
         client = cluster[consumer].client("app")
         chosen = client.post("/v1/exchanges", body)["grant_id"]
         assert client.get(f"/v1/grants/{chosen}")["consumer"] == consumer
+
+
+def test_evidence_names_the_host_that_signed_a_request(cluster: Cluster) -> None:
+    genesis = parse_genesis_file(cluster.genesis.read_bytes())
+    # The second provider has the same host, which could have made up the whole exchange.
+    for provider, dataset, is_proven in (("health", "clinics", True), (PROVIDER, "lines", False)):
+        grant_id = create_grant(cluster, provider, CONSUMER, dataset)
+        path = f"/v1/exchanges/{run_exchange(cluster, CONSUMER, grant_id)}/bundle"
+        bundle = cluster[provider].client("auditor").request("GET", path).content
+        [verdict] = check_bundles(genesis, bundle)
+        assert verdict is not None
+        assert f"signed the request was held by its host, {HOST}" in verdict.text
+        assert verdict.facts["is_request_proven"] is is_proven
 
 
 def test_hosted_department_tokens_see_only_its_own_data(cluster: Cluster) -> None:

@@ -8,21 +8,18 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
-from support.browser_verifier import verify_in_browser
+from support.bundle_verdicts import check_bundles
 from support.bundles import FIELDS, ROWS, BundleLedger
 from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch, write_store
 from support.ledger_checks import reconcile
 from support.mirrors import create_mirror
-from support.paths import PROJECT
 
-from audit.proofs.format import BundleOpenings, InvalidProof, parse_proof
+from audit.proofs.format import BundleOpenings, parse_proof
 from audit.proofs.verify import check_proof
 from cli.audit.bundle_content import read_content
 from cli.main import main
 from contracts.exchanges import Acknowledgement, parse_item
-
-BUNDLE_JS = PROJECT / "client" / "concordat_client" / "browser" / "bundle.js"
 
 
 def create_ledger(*, is_external: bool = False) -> BundleLedger:
@@ -31,22 +28,9 @@ def create_ledger(*, is_external: bool = False) -> BundleLedger:
 
 
 def describe(ledger: BundleLedger, *files: bytes) -> list[str | None]:
-    """Return what each file proves, or None. The browser must derive the same facts."""
-    genesis = ledger.branch.genesis
-    inputs: Any = [
-        {"proof": each.decode(), "genesis": genesis.to_json().decode()} for each in files
-    ]
-    descriptions: list[str | None] = []
-    for data, shown in zip(files, verify_in_browser(BUNDLE_JS, inputs), strict=True):
-        try:
-            verified = check_proof(data, genesis)
-        except InvalidProof:
-            assert shown is None
-            descriptions.append(None)
-        else:
-            assert shown["facts"] == verified.facts
-            descriptions.append(" ".join(verified.sentences))
-    return descriptions
+    """Return what each file proves, or None. All three verifiers must agree."""
+    verdicts = check_bundles(ledger.branch.genesis, *files)
+    return [each.text if each else None for each in verdicts]
 
 
 def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> None:
@@ -74,7 +58,7 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
 def test_external_exchange_is_marked_as_such() -> None:
     ledger = create_ledger(is_external=True)
     said = str(describe(ledger, ledger.prove(ledger.exchange("A-1"), BundleOpenings())))
-    assert "health reported releasing" in said and "The content is not attached" in said
+    assert "health states that it released" in said and "The content is not attached" in said
 
 
 def test_acknowledgement_of_an_external_exchange_confirms_no_details() -> None:

@@ -60,37 +60,62 @@ async function checkBundle(...files) {
 
 /** Like `summarize`, for an evidence bundle. */
 function summarizeBundle(facts) {
-  const { write, void: voided, is_acknowledged: acknowledged } = facts;
+  const { write, void: voided, keys, is_acknowledged: acknowledged, is_delivery_proven: delivered } = facts;
   const call = facts.is_service && facts.content !== "matches";
   const receipt = voided || (!call && facts.grant_voids && !acknowledged); // the read may have failed
   const events = { reported: facts.is_reported, write, receipt, call, released: true };
   const applies = {
     [Object.keys(events).find((name) => events[name])]: true,
     [`write-${write?.outcome}`]: write,
+    signed: keys.request?.binds_consumer,
+    "signed-only": keys.request?.binds_consumer && !delivered,
+    [delivered ? "acknowledged" : "report-acknowledged"]: keys.acknowledgement?.binds_consumer,
+    "no-acknowledgement": !acknowledged,
+    unproven: !facts.is_request_proven,
     emergency: facts.is_emergency,
     [facts.content]: true,
-    [facts.is_reported ? "report-acknowledged" : "acknowledged"]: acknowledged,
-    "no-acknowledgement": !acknowledged,
     voided,
     "other-voids": facts.grant_voids && !voided && !acknowledged,
   };
   const parties = { provider: title(facts.provider), consumer: title(facts.consumer) };
+  const [time, requested] = [facts.time_ms, facts.requested_ms].map(formatDateTime);
   return [
     Object.keys(applies).filter((name) => applies[name]).map((name) => `bundle-${name}`),
-    { ...parties, ...write, ...voided, dataset: localize(facts), time: formatDateTime(facts.time_ms) },
+    { ...parties, ...write, ...voided, dataset: localize(facts), time, requested },
   ];
+}
+
+/** Returns a row of the details table for each of a bundle's keys that was delegated or revoked. */
+function listBundleKeys({ keys, height, provider }) {
+  return Object.entries(keys).flatMap(([part, key]) => {
+    if (!key) return [];
+    const applies = {
+      "key-hosted": key.host,
+      "key-revoked": key.revoked_height !== null,
+      "key-not-binding": key.binds_consumer === false,
+    };
+    const text = Object.keys(applies).filter((name) => applies[name]).map(message).join(" ");
+    const values = { host: title(key.host), revoked: key.revoked_height, height, provider: title(provider) };
+    return text ? [[`${part}-key`, interpolate(text, values)]] : [];
+  });
 }
 
 /** Returns the rows of the details table that only an evidence bundle has. */
 function listBundleDetails(facts) {
-  const opened = (value) => [value === null ? element("i", message("undisclosed")) : element("code", value)];
+  const opened = (value, isProven = facts.is_request_proven) => {
+    if (value === null) return [element("i", message("undisclosed"))];
+    const source = interpolate(message("stated-by"), { department: title(isProven ? facts.consumer : facts.provider) });
+    return [element("div", ...source), element("code", value)];
+  };
   return [
+    ...listBundleKeys(facts),
     ["why", [explained(facts.purpose, facts.description)]],
     ["law", [explained(facts.legal_basis, facts.legal_reference)]],
     ["case", opened(facts.case)],
     [facts.official ? `official-${facts.official.kind}` : "official", opened(facts.official?.name ?? null)],
     ["fields", opened(facts.fields && facts.fields.join(", "))],
-    ["request", opened(facts.query)],
+    // Without fields, the call comes from a write's outcome, which the request's signature does not cover.
+    ["request", opened(facts.query, facts.fields ? facts.is_request_proven : facts.is_delivery_proven)],
     ["grant-id", [element("code", facts.grant_id)]],
     ["grant-version", [String(facts.version)]],
     ["receipt-id", [element("code", facts.exchange_id)]],

@@ -77,6 +77,7 @@ REASONS = {
     ),
     "wrong-ledger": N_("The file belongs to another ledger."),
     "foreign-part": N_("A part of the file does not belong to its receipt."),
+    "invalid-request-signature": N_("The request’s signature does not match the receipt."),
     "wrong-terms": N_("The consent was given on other terms than those in the file."),
     "not-an-access-log": N_("The file is not an access log."),
     "missing-provider": N_("The access log does not cover all departments."),
