@@ -45,4 +45,4 @@ def _check_with_command(bundle: bytes, genesis: bytes) -> Verdict | None:
         result = json.loads(CliRunner().invoke(main, [*command, "--format=json"]).stdout)
     if result["verdict"] == "invalid":
         return None
-    return Verdict(result["facts"], " ".join(result["sentences"]))
+    return Verdict(result["facts"], " ".join(result["statement"]))

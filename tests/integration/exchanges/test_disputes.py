@@ -1,6 +1,7 @@
 """A provider's node proves the requests that it served, whatever the consumer's node does."""
 
 import asyncio
+import secrets
 from pathlib import Path
 from typing import Any, get_args
 
@@ -29,7 +30,11 @@ from node.replication.peers.rpc import RpcError
 
 pytestmark = pytest.mark.slow
 
-AUDITOR_TOKEN = "cct_dev-registry-auditor"
+
+def add_token(pair: Pair, role: Any = "auditor", *datasets: str) -> str:
+    """Return a new token of the provider's node."""
+    name = f"test-{secrets.token_hex(4)}"
+    return pair.provider.tokens.add(name=name, role=role, expires_at_ms=2**50, datasets=datasets)
 
 
 async def prove(pair: Pair, exchange_id: bytes, url: str, path: Path, *options: str) -> str:
@@ -37,7 +42,7 @@ async def prove(pair: Pair, exchange_id: bytes, url: str, path: Path, *options: 
     genesis = path.with_name("trusted.json")
     genesis.write_bytes(pair.provider.node.genesis.to_json())
     command = ["audit", "prove", "bundle", exchange_id.hex(), url, f"--output={path}", *options]
-    command += [f"--token={AUDITOR_TOKEN}", f"--genesis={genesis}"]
+    command += [f"--token={add_token(pair)}", f"--genesis={genesis}"]
     done = await asyncio.to_thread(CliRunner().invoke, main, command)
     assert done.exit_code == 0, done.output
     return done.output
@@ -56,21 +61,18 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
             (await app.call(method)).raise_for_status()
         for where in ({"id_number": NAMED}, {}):
             (await pair.exchange(where)).close()
-        export = replace(pair.build_request(), query=b'{"format": "csv"}')
+        export = replace(pair.build_request(), query=b'{"all": true, "format": "csv"}')
         assert await send(pair, pair.consumer.consumer._fetcher.sign(export)) == "served"
 
     async def fetch_bundles(app: Application) -> None:
-        pair, tokens = app.pair, app.pair.provider.tokens
+        pair = app.pair
         async with serve_node(pair) as port, httpx2.AsyncClient(trust_env=False) as http:
             bundles = []
             for receipt in pair.receipts():
                 url = f"http://127.0.0.1:{port}/v1/exchanges/{receipt.exchange_id.hex()}/bundle"
-                response = await http.get(url, headers=bearer(AUDITOR_TOKEN))
+                response = await http.get(url, headers=bearer(add_token(pair)))
                 bundles.append(response.raise_for_status().content)
-            for token in (
-                tokens.add(name="a", role="app", expires_at_ms=2**50),
-                tokens.add(name="b", role="auditor", expires_at_ms=2**50, datasets=("registry/x",)),
-            ):
+            for token in (add_token(pair, "app"), add_token(pair, "auditor", "registry/other")):
                 assert (await http.get(url, headers=bearer(token))).status_code == 404
         modes = set()
         for verdict in check_bundles(pair.provider.node.genesis, *bundles):

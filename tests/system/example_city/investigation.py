@@ -59,6 +59,7 @@ def investigate(city: AuditedCity, directory: Path) -> Investigation:
     copy_id("FINDING", "findings", r"(\w{16}) alert-")
 
     outputs |= _hand_over_evidence(auditor, Auditor(city, directory / "third-party"))
+    run("dispute", page_section("Settle a dispute", guide="auditing.md"))
     recount = page_section(
         "Do a provider's receipts match the requests?", guide="routine-audits.md"
     )

@@ -246,8 +246,8 @@ def test_investigation_identifies_the_official_and_the_victims(
     people = {incident.APPLICANT, *incident.VICTIMS}
     recount = rf"housing\W+{HOUSING_LOOKUPS}\W+{HOUSING_LOOKUPS}\W+{len(people)}\W+no limit"
     assert re.search(recount, outputs["provider"]) and "0 violations" in outputs["provider"]
-    assert f'Case: "{incident.CASE}".' in outputs["consumer"]
-    assert f'named by an application: "{incident.OFFICIAL}".' in outputs["consumer"]
+    assert f'housing states that the case is "{incident.CASE}".' in outputs["consumer"]
+    assert f'an application named the official "{incident.OFFICIAL}".' in outputs["consumer"]
     assert VISITOR in outputs["consumer"]
     assert set(re.findall(r"SYN-\d+", outputs["official"])) == people
     assert outputs["official"].count("│ mode-not-granted") == len(incident.SEARCH_THRESHOLDS)
@@ -270,7 +270,7 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
     investigation: Investigation,
 ) -> None:
     auditor, outputs = investigation.auditor, investigation.outputs
-    assert f"Exchange {auditor.variables['EXCHANGE']}" in outputs["bundle"]
+    assert f"exchange {auditor.variables['EXCHANGE']}" in outputs["bundle"]
     assert f": {HOUSING_LOOKUPS} exchanges in " in outputs["receipts"]
     for step in ("consumer", "bundle", "receipts"):
         assert re.search(r"anchor +height", outputs[step]) and "discarded" not in outputs[step]
@@ -285,6 +285,7 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
     ("heading", "steps"),
     [
         ("Find out who asked", ("consumer",)),
+        ("Settle a dispute", ("dispute",)),
         ("Look for anomalies", ("official", "findings")),
         ("Get evidence for one exchange", ("bundle", "receipts", "forgery")),
     ],

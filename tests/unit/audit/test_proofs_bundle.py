@@ -44,8 +44,8 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
         'health released data from "Clinic visits" (health/visits) to housing',
         "version 1, was in force",
         "(none)",
-        'Case: "A-1"',
-        'Official, named by an application: "经办-7"',
+        'housing states that the case is "A-1"',
+        'housing states that an application named the official "经办-7"',
         "content matches",
         "housing acknowledged",
     ):
