@@ -294,17 +294,34 @@ def prefer_context(ctx: click.Context, option: click.Parameter, value: Any) -> A
     return value
 
 
+def _resolve_token(ctx: click.Context, option: click.Parameter, token: str | None) -> str | None:
+    token = prefer_context(ctx, option, token)
+    ctx.meta["has_token"] = token is not None
+    return token
+
+
 def _resolve_url(ctx: click.Context, option: click.Parameter, url: str | None) -> str | None:
     remember_option(ctx, option, prefer_context(ctx, option, url))
     return resolve_target(default=DEFAULT_URL) if option.expose_value else None
 
 
 def resolve_target(target: str | None = None, *, default: str | None = None) -> str:
-    """Return `target`, or else the URL in --url, the environment or the selected context."""
+    """Return `target`, or else the URL in --url, the environment or the selected context.
+
+    Only this function falls back to the current context's URL, and never for a token from --token
+    or the environment: that node could replay the token at the node that issued it.
+    """
+    meta = click.get_current_context().meta
     if target is None:
-        target = click.get_current_context().meta.get("url")
+        target = meta.get("url")
     if target is None:
         context = contexts.load_selected()
+        if context is not None and meta.get("has_token") and contexts.get_requested_name() is None:
+            raise click.UsageError(
+                "a token in --token or CONCORDAT_TOKEN is not sent to the current context's node. "
+                "Name the node that issued it with --url or CONCORDAT_URL, or omit the token to "
+                "use the saved one"
+            )
         target = default if context is None else context.url
     if target is None:
         raise click.UsageError("name a node's URL or a directory, or run `concordat login URL`")
@@ -344,12 +361,13 @@ def node_options(command: Any, *, takes_url: bool = True) -> Any:
         expose_value=takes_url,
         envvar="CONCORDAT_URL",
         callback=_resolve_url,
-        help="The node's URL. Default: the context's. [env: CONCORDAT_URL]",
+        help="The node's URL. Default without --token: the context's. [env: CONCORDAT_URL]",
     )(command)
     return click.option(
         "--token",
         envvar="CONCORDAT_TOKEN",
-        callback=prefer_context,
+        is_eager=True,  # the default of --url depends on it
+        callback=_resolve_token,
         help="Bearer token, or @FILE to read it from a file. [env: CONCORDAT_TOKEN]",
     )(command)
 

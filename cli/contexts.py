@@ -16,7 +16,7 @@ class SavedContext(msgspec.Struct, frozen=True):
 
     Attributes:
         identity: The token's owner, in words, at the time of the login.
-        ca: The content of the file that the user passed. Likewise `genesis` and `voters`.
+        ca: The content of the file that the user passed. Likewise `genesis`.
     """
 
     url: str
@@ -24,7 +24,6 @@ class SavedContext(msgspec.Struct, frozen=True):
     identity: str
     ca: str | None
     genesis: str | None
-    voters: str | None
 
 
 def get_directory() -> Path:

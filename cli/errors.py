@@ -45,7 +45,9 @@ def to_command_error(error: Exception) -> CommandError:
     if isinstance(error, click.ClickException):
         return CommandError(error.format_message(), _FILE_REMEDY)
     if isinstance(remedy := getattr(error, "remedy", None), str):
-        return CommandError(str(error), remedy, code=getattr(error, "code", ""))
+        code = getattr(error, "code", "")
+        exit_code = ExitCode.UNCONFIRMED if code == "unconfirmed" else ExitCode.COULD_NOT_RUN
+        return CommandError(str(error), remedy, code=code, exit_code=exit_code)
     if isinstance(error, OSError):
         prefix = "" if error.filename is None else f"{error.filename}: "
         return CommandError(

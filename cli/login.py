@@ -35,8 +35,11 @@ def login(
     """Save a node's URL and a token as the current context.
 
     Prompts for the token, or reads it from standard input. The context keeps copies of the files in
-    --ca, --genesis and --voters, also when you log in again. The genesis is never taken from the
-    node, because an audit must not depend on the node that it checks.
+    --ca and --genesis, also when you log in again. The genesis is never taken from the node,
+    because an audit must not depend on the node that it checks.
+
+    --voters sets your trust anchor for that ledger. Every command that verifies the ledger uses
+    it, in any context and also after you log out.
 
     \b
     concordat login https://housing.example:8400 --genesis genesis.json
@@ -44,24 +47,27 @@ def login(
     if not url.startswith(("http://", "https://")):
         raise click.UsageError("URL must start with https:// or http://")
     token = read_token(_prompt_for_token() if token is None else token)
-    identity = connect(url, token).get("/v1/whoami")
+    client = connect(url, token)
+    identity = client.get("/v1/whoami")
     chosen_name = name or contexts.get_requested_name()
     name = chosen_name or f"{identity['department']}-{identity['role']}"
-    genesis = voters = None
+    genesis = None
     if name in contexts.list_names():
         previous = contexts.load(name)
         if previous.url != url and not chosen_name:
             remedy = f"Choose another name with --name, or replace it with --name {name}."
             raise CommandError(f"the context {name} is for {previous.url}", remedy)
-        genesis, voters = previous.genesis, previous.voters
+        genesis = previous.genesis
     if genesis_path is not None:
         genesis = read_genesis(genesis_path).to_json().decode()
+    saved = contexts.SavedContext(url, token, describe_identity(identity), find_ca(url), genesis)
+    fingerprint = _check_genesis(name, saved, identity["ledger_id"])
     if voters_path is not None:
-        voters = read_text_file(voters_path).decode(errors="replace")
-    saved = contexts.SavedContext(
-        url, token, describe_identity(identity), find_ca(url), genesis, voters
-    )
-    fingerprint = _check_trust_root(name, saved, identity["ledger_id"])
+        from cli.trust_anchor import save_voter_chain  # too slow to import for `concordat --help`
+
+        if genesis is None:
+            raise click.UsageError("--voters needs --genesis")
+        save_voter_chain(parse_genesis_file(genesis.encode()), read_text_file(voters_path), client)
     contexts.save(name, saved)
     _switch_to(name)
     summary = {"context": name, "genesis": fingerprint or "none; to audit, log in with --genesis"}
@@ -77,13 +83,11 @@ def _prompt_for_token() -> str:
     return sys.stdin.read().strip()
 
 
-def _check_trust_root(name: str, saved: contexts.SavedContext, ledger_id: str) -> str | None:
-    """Verify the genesis and the voter chain, and return the fingerprint of the genesis."""
+def _check_genesis(name: str, saved: contexts.SavedContext, ledger_id: str) -> str | None:
+    """Verify the genesis, and return its fingerprint."""
     from audit.proofs.trust import TrustRoot  # too slow to import for `concordat --help`
 
     if saved.genesis is None:
-        if saved.voters is not None:
-            raise click.UsageError("--voters needs --genesis")
         return None
     genesis = parse_genesis_file(saved.genesis.encode())
     if genesis.ledger_id.hex() != ledger_id:
@@ -92,7 +96,7 @@ def _check_trust_root(name: str, saved: contexts.SavedContext, ledger_id: str) -
             f"Check the URL. If the ledger was replaced, run `concordat logout {name}`, confirm "
             "the new fingerprint by telephone, and pass the new file with --genesis.",
         )
-    TrustRoot(genesis, None if saved.voters is None else saved.voters.encode())
+    TrustRoot(genesis)
     return genesis.fingerprint
 
 

@@ -7,7 +7,6 @@ import click
 from cli import contexts
 from cli.output import CommandError, Output, console
 from common.click_types import ExistingFile
-from common.text_files import read_text_file
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
 
@@ -74,14 +73,6 @@ def require_genesis(path: Path | None) -> GenesisFile:
     if (genesis := find_genesis(path)) is None:
         raise click.UsageError("--genesis is required: pass it here, or once to `concordat login`")
     return genesis
-
-
-def find_voters(path: Path | None, *, genesis_path: Path | None) -> bytes | None:
-    """Return the voter chain in `path`, or else the context's if the genesis is the context's."""
-    if path is not None:
-        return read_text_file(path)
-    context = contexts.load_selected() if genesis_path is None else None
-    return None if context is None or context.voters is None else context.voters.encode()
 
 
 def read_genesis(path: Path) -> GenesisFile:

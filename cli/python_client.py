@@ -7,6 +7,7 @@ from pathlib import Path
 
 import httpx2
 
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli import contexts
 from cli.client import TIMEOUT_S, connect, load_credentials
 from cli.output import CommandError, ExitCode
@@ -17,6 +18,13 @@ from common.tokens import read_token
 
 RETRY_PERIOD_S = 10.0
 """Shorter than the client's default, so that a mistyped URL is reported soon."""
+
+
+def _load_anchors(genesis: bytes) -> list[concordat_client.Anchor]:
+    anchor = TrustedCheckpointStore().load_anchor(concordat_client.TrustRoot(genesis).ledger_id)
+    if anchor is None or anchor.voters is None:
+        return []
+    return [concordat_client.Anchor(anchor.height, tuple(anchor.voters.sets()), anchor.time_ms)]
 
 
 @contextmanager
@@ -41,7 +49,12 @@ def connect_python_client(
         )
         secret = read_token(load_credentials(url, token))
         with concordat_client.Client(
-            url, secret, genesis=trust, http_factory=http_factory, retry_period_s=RETRY_PERIOD_S
+            url,
+            secret,
+            genesis=trust,
+            trusted=[] if trust is None else _load_anchors(trust),
+            http_factory=http_factory,
+            retry_period_s=RETRY_PERIOD_S,
         ) as client:
             yield client
     except httpx2.InvalidURL as error:

@@ -20,10 +20,10 @@ from audit.leaves import (
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader
-from ledger.checkpoints import Checkpoint
+from ledger.checkpoints import Checkpoint, Cosignature, check_cosignature, signatures_needed
 from ledger.store_keys import KeyValueReader
 from ledger.tree import CompactRange, NodeReader, consistency_proof, leaf_hash
-from ledger.types import Height, LeafIndex, TreeSize
+from ledger.types import Height, LeafIndex, NodeId, TreeSize
 
 Relation = Literal["same", "prefix", "fork", "unknown"]
 
@@ -107,6 +107,18 @@ def read_head_anchor(store: KeyValueReader) -> Anchor | None:
         return None
     checkpoint = Checkpoint(header.ledger_id, head.height, head.tree_size, head.root)
     return Anchor(checkpoint, header.voters, header.time_ms)
+
+
+def is_signed_by(
+    checkpoint: Checkpoint,
+    cosignatures: Sequence[Cosignature],
+    voters: Sequence[NodeId],
+    byzantine_voters: int,
+) -> bool:
+    """Return whether a quorum of `voters` signed a checkpoint. Other signers are ignored."""
+    signers = {each.node_id for each in cosignatures if check_cosignature(checkpoint, each)}
+    needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
+    return len(signers.intersection(voters)) >= needed
 
 
 def compare_ledgers(one: KeyValueReader, other: KeyValueReader) -> Comparison:

@@ -10,16 +10,26 @@ from audit.sources.mirror_source import (
     MirrorDamaged,
     MirrorError,
     MirrorSource,
+    MirrorStatus,
     ProgressCallback,
     lock_mirror,
     read_status,
 )
 from audit.sql.database import Database, QueryError
 from audit.sql.requested_fields import REQUESTED_FIELDS_FILE
+from audit.verify.certificates import VoterHistory
+from audit.verify.resume import read_progress
 from audit.verify.verifier import LedgerSource
+from ledger.anchors import Anchor
 from ledger.errors import LedgerError, OlderFormatVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
 from ledger.store_keys import state_key
+
+
+class SourceUnconfirmed(MirrorError):
+    """A source or a mirror is not signed by the voters of the trust anchor or their successors."""
+
+    code = "unconfirmed"
 
 
 class Mirror:
@@ -65,6 +75,34 @@ class Mirror:
                 remedy = "Delete it, and run `concordat audit openings` again."
                 raise MirrorError(f"{path} is damaged", remedy) from None
         return database
+
+
+def confirm_mirror(path: Path, status: MirrorStatus, anchor: Anchor | None) -> None:
+    """Raise SourceUnconfirmed if former voters could have forged a locked mirror.
+
+    A mirror can be older than the anchor, so that no sync has compared them. The anchor of a
+    predecessor ledger is ignored, because the successor's genesis is newer.
+    """
+    if anchor is None or anchor.checkpoint is None:
+        return
+    if anchor.checkpoint.ledger_id != status.ledger_id or anchor.checkpoint == status.checkpoint:
+        return
+    with MirrorSource(path, status) as ledger:
+        voters = read_voter_history(ledger).voters_after(anchor.height)
+    if voters != anchor.voters:
+        raise SourceUnconfirmed(
+            f"the mirror in {path} is unconfirmed: its signers are not the voters of the trust "
+            f"anchor at height {anchor.height}",
+            "Run `concordat audit sync` with a current node. If the mirror stays unconfirmed, "
+            "treat it as forged: keep it as evidence, and create another with --mirror.",
+        )
+
+
+def read_voter_history(ledger: LedgerSource) -> VoterHistory:
+    """Return the certified voter changes in a mirror's ledger."""
+    progress = read_progress(ledger.get)
+    assert progress is not None, "a mirror results from an audit without findings"
+    return VoterHistory(progress.voter_sets, progress.voter_heights)
 
 
 def read_mirror_genesis(path: Path, ledger_id: bytes) -> GenesisFile:

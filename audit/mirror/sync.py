@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from audit.evidence.forks import TruncatedLedger
-from audit.mirror.reader import read_mirror_genesis
+from audit.mirror.reader import SourceUnconfirmed, confirm_mirror, read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
@@ -85,10 +85,6 @@ class SyncResult:
     anchor: Anchor | None = None
 
 
-class SourceUnconfirmed(MirrorError):
-    """A source ends before the trusted checkpoint, and other voters signed it."""
-
-
 class _Rejected(Exception):
     """The source is invalid or forked."""
 
@@ -118,6 +114,7 @@ def sync_mirror(
         retry_now: Whether to ask for withheld attachments before `RETRY_INTERVAL_MS` has passed.
 
     Raises:
+        SourceUnconfirmed: `anchor` does not confirm the source or the mirror.
         MirrorError: The source cannot be read or has another ledger, or the mirror is damaged.
     """
     if genesis is None:
@@ -172,6 +169,8 @@ class _Sync:
             try:
                 result = self._update(source, missing)
             except _Rejected as error:
+                if self._status is not None:  # a forged mirror must not discredit the source
+                    confirm_mirror(self._path, self._status, self._anchor)
                 evidence = self._keep_evidence(source, error.findings)
                 return SyncResult(self._status, findings=error.findings, evidence=evidence)
         assert result.status is not None
@@ -187,6 +186,7 @@ class _Sync:
         if certificate.height > self._height:
             return self._extend(source, certificate.checkpoint, missing)
         assert self._status is not None, "a certified block has a height of at least 1"
+        confirm_mirror(self._path, self._status, self._anchor)
         is_older = certificate.checkpoint != self._status.checkpoint
         if is_older:
             self._check_is_prefix(certificate, self._status)

@@ -9,22 +9,21 @@ import httpx2
 import msgspec
 
 from audit.evidence.blame import collect_evidence
-from audit.evidence.forks import read_head_anchor
+from audit.evidence.forks import is_signed_by, read_head_anchor
 from audit.evidence.format import check_evidence
 from audit.evidence.statements import ConsistencyPath, Statements, certificate_statements
 from audit.mirror import Mirror
+from audit.mirror.reader import read_voter_history
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.live_source import create_client
-from audit.verify.certificates import VoterHistory
-from audit.verify.resume import contains_checkpoint, read_progress
+from audit.verify.resume import contains_checkpoint
 from audit.verify.verifier import SourceUnreadable
 from common.files import replace_file
+from ledger.anchors import Anchor
 from ledger.checkpoints import (
     Certificate,
     are_conflicting,
     certificate_from_note,
-    check_cosignature,
-    signatures_needed,
 )
 from ledger.errors import Malformed
 from ledger.notes import NOTE_BYTES_MAX, parse_note
@@ -130,20 +129,26 @@ def _has_quorum(certificate: Certificate, mirror: Mirror) -> bool:
 
     Other signers are ignored, because the voters of another history may have changed.
     """
-    progress = read_progress(mirror.ledger.get)
-    assert progress is not None, "a mirror results from an audit without findings"
-    history = VoterHistory(progress.voter_sets, progress.voter_heights)
-    checkpoint, byzantine_voters = certificate.checkpoint, mirror.genesis.genesis.byzantine_voters
-    signers = {each.node_id for each in certificate.signers if check_cosignature(checkpoint, each)}
+    byzantine_voters = mirror.genesis.genesis.byzantine_voters
     return any(
-        len(signers.intersection(voters))
-        >= signatures_needed(len(voters), byzantine_voters=byzantine_voters)
-        for voters in history.required_sets(certificate.height)
+        is_signed_by(certificate.checkpoint, certificate.signers, voters, byzantine_voters)
+        for voters in read_voter_history(mirror.ledger).required_sets(certificate.height)
     )
 
 
+def _predates_voters(observation: Observation, mirror: Mirror, anchor: Anchor) -> bool:
+    """Return whether a node's newest block is from before the anchor's voters took over."""
+    assert observation.certificate is not None, "the node was compared with the mirror"
+    height = min(observation.certificate.height - 1, anchor.height)
+    return read_voter_history(mirror.ledger).voters_after(max(0, height)) != anchor.voters
+
+
 def record_fork(
-    observations: Sequence[Observation], mirror: Mirror, store: FindingStore, now_ms: int
+    observations: Sequence[Observation],
+    mirror: Mirror,
+    store: FindingStore,
+    now_ms: int,
+    anchor: Anchor | None,
 ) -> None:
     """Record one finding for a fork, and save its evidence in the mirror's directory.
 
@@ -164,6 +169,8 @@ def record_fork(
     ) or [mirror.status.source]
     theirs = sorted(each.node.url for each in forked)
     suspects = sorted({*ours, *theirs}) if len(ours) == len(theirs) else min(ours, theirs, key=len)
+    if anchor is not None and all(_predates_voters(each, mirror, anchor) for each in forked):
+        suspects = theirs  # the anchor confirms the mirror, however many nodes serve a forgery
     since_ms = store.begin_incident("fork", now_ms)
     proven_id = derive_id("fork", since_ms, suspects, "proven")
     if store.get(proven_id) is not None:

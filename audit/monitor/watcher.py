@@ -12,6 +12,7 @@ import msgspec
 from prometheus_client.core import GaugeMetricFamily
 
 from audit.mirror import Mirror, MirrorError, MirrorStatus, sync_mirror
+from audit.mirror.reader import confirm_mirror, read_mirror_genesis
 from audit.monitor.checks import LedgerChecker
 from audit.monitor.nodes import (
     TIMEOUT_S,
@@ -22,7 +23,9 @@ from audit.monitor.nodes import (
     record_fork,
 )
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
-from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged
+from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged, read_status
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
+from ledger.anchors import Anchor
 from ledger.genesis import GenesisFile
 
 UNAVAILABLE_MS = 900_000
@@ -63,23 +66,30 @@ class Watcher:
         self._checker = LedgerChecker(self.store)
 
     def run_round(self, now_ms: int) -> Round:
-        """Run one round at a Unix time. Raises MirrorError if the mirror is missing or damaged."""
+        """Run one round at a Unix time. Raises MirrorError if the mirror is unusable."""
         with ThreadPoolExecutor(len(self.nodes)) as pool:
             observations = list(pool.map(observe_node, self.nodes))
-        self._sync(observations)
+        anchor = self._load_anchor()
+        self._sync(observations, anchor)
         if not (self.path / STATUS_FILE).exists():
             errors = "; ".join(f"{each.node.url}: {each.error}" for each in observations)
             raise MirrorError(f"no node supplied the ledger: {errors}", "Check URLs and tokens.")
         with Mirror.open(self.path) as mirror:
+            confirm_mirror(self.path, mirror.status, anchor)
             for observation in observations:
                 compare_with_mirror(observation, mirror)
                 self._record_failure(observation, now_ms)
-            record_fork(observations, mirror, self.store, now_ms)
+            record_fork(observations, mirror, self.store, now_ms, anchor)
             findings = [each for each in self._checker.check(mirror) if each.note is None]
             self.latest = Round(now_ms, mirror.status, observations, findings)
         return self.latest
 
-    def _sync(self, observations: Sequence[Observation]) -> None:
+    def _load_anchor(self) -> Anchor | None:
+        """Read the saved trust anchor, which a login or an audit may move between rounds."""
+        genesis = self.genesis or read_mirror_genesis(self.path, read_status(self.path).ledger_id)
+        return TrustedCheckpointStore().load_anchor(genesis.ledger_id)
+
+    def _sync(self, observations: Sequence[Observation], anchor: Anchor | None) -> None:
         """Sync from the longest ledger, and from shorter ones if that fails."""
         tree_size = 0 if self.latest is None else self.latest.status.tree_size
         for observation in sorted(observations, key=lambda each: -each.tree_size):
@@ -87,7 +97,9 @@ class Watcher:
                 return
             node = observation.node
             try:
-                result = sync_mirror(self.path, node.url, genesis=self.genesis, token=node.token)
+                result = sync_mirror(
+                    self.path, node.url, genesis=self.genesis, token=node.token, anchor=anchor
+                )
             except MirrorDamaged:
                 raise
             except MirrorError as error:

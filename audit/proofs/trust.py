@@ -47,7 +47,7 @@ CHAIN_BYTES_MAX = 64 * 1024 * 1024
 
 _VOTER_CHAIN_REMEDY = (
     "If the voters have changed since genesis, pass the ledger's newest voter chain with "
-    "--voters. `concordat audit prove voters` creates it."
+    "--voters. Download it from /verify/voters.json at a department that you trust."
 )
 
 
@@ -59,13 +59,21 @@ class UnconfirmedProof(LedgerError):
         "ledger export that you trust, which confirms the file if it is genuine."
     )
 
-    def __init__(self, anchor: Anchor) -> None:
+    def __init__(self, anchor: Anchor, tree_size: int) -> None:
         super().__init__(
             "checkpoint",
             f"its signers are not the voters of the trust anchor ({describe_anchor(anchor)}), and "
             "nothing proves that it is part of the anchor's history",
         )
         self.anchor = anchor
+        if anchor.voters is not None:  # nodes serve no voter chain of a predecessor ledger
+            self.remedy = (
+                "Do not rely on this file yet. Download "
+                f"https://NODE/verify/voters.json?tree_size={tree_size} and pass it with --voters, "
+                "or check the file at https://NODE/verify in a browser. NODE is the site of any "
+                "department that you trust, such as that of My data, and you need no token. If "
+                "the file stays unconfirmed, treat it as forged."
+            )
 
 
 def describe_anchor(anchor: Anchor) -> str:
@@ -165,7 +173,7 @@ class TrustRoot:
                 or anchor.is_followed_by(checkpoint, self._voter_history)
                 or anchor.is_followed_by(extension, self._voter_history)
             ):
-                raise UnconfirmedProof(anchor)
+                raise UnconfirmedProof(anchor, checkpoint.tree_size)
         return self.anchors[0]
 
     def _find_extension(self, checkpoint: Checkpoint) -> Checkpoint:

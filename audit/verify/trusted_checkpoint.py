@@ -1,7 +1,7 @@
-"""Persistent storage of the newest checkpoint that this auditor has verified for each ledger.
+"""The one home of a user's trust anchor (`ledger.anchors`) for each ledger.
 
-A stored checkpoint only moves forward, which lets a later audit detect a rollback or a fork. It is
-stored with its voters, so it is also the auditor's trust anchor (`ledger.anchors`).
+The anchor is the newest checkpoint that the user has audited or passed to `concordat login`, with
+its voters. It only moves forward, which lets a later audit detect a rollback or a fork.
 """
 
 import json
@@ -27,8 +27,8 @@ def default_directory() -> Path:
     configured = os.environ.get("CONCORDAT_AUDIT_STATE_DIR")
     if configured:
         return Path(configured)
-    state = os.environ.get("XDG_STATE_HOME")
-    return (Path(state) if state else Path.home() / ".local" / "state") / "concordat" / "audit"
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(state, "concordat", "audit")
 
 
 def parse_trusted_checkpoint(ledger_id: bytes, content: Any) -> Checkpoint:
@@ -51,8 +51,8 @@ class TrustedCheckpointStore:
     Methods raise CheckpointStoreCorrupt if a file cannot be read.
     """
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path | None = None) -> None:
+        self._directory = directory or default_directory()
 
     def load(self, ledger_id: bytes) -> Checkpoint | None:
         """Return the highest certified checkpoint seen for a ledger, or None."""
@@ -61,14 +61,29 @@ class TrustedCheckpointStore:
 
     def load_anchor(self, ledger_id: bytes) -> Anchor | None:
         """Return that checkpoint with its voters and time, or None."""
-        path = self._path(ledger_id)
+        return self._read(ledger_id)[0]
+
+    def list_anchors(self, ledger_id: bytes) -> list[Anchor]:
+        """Return the anchor, if there is one, as the argument `trusted` of a verifier."""
+        anchor = self.load_anchor(ledger_id)
+        return [] if anchor is None else [anchor]
+
+    def load_chain(self, ledger_id: bytes) -> bytes | None:
+        """Return the saved voter chain file, which ends at or before the anchor, or None."""
+        return self._read(ledger_id)[1]
+
+    def _read(self, ledger_id: bytes) -> tuple[Anchor | None, bytes | None]:
+        if not os.path.isdir(self._directory):  # a service user may have no access to HOME
+            return None, None
+        path = self.get_path(ledger_id)
         try:
             content = json.loads(path.read_text(encoding="utf-8"))
             sets = (tuple(map(bytes.fromhex, nodes)) for nodes in content["voters"])
             checkpoint = parse_trusted_checkpoint(ledger_id, content)
-            return Anchor(checkpoint, VoterSets(*sets), int(content["time_ms"]))
+            chain = bytes(content["chain"], "utf-8") if "chain" in content else None
+            return Anchor(checkpoint, VoterSets(*sets), int(content["time_ms"])), chain
         except FileNotFoundError:
-            return None
+            return None, None
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise CheckpointStoreCorrupt(f"{path}: {error}") from None
 
@@ -77,14 +92,20 @@ class TrustedCheckpointStore:
         anchors = (self.load_anchor(file.ledger_id) for file in reversed(genesis.lineage))
         return next(filter(None, anchors), None)
 
-    def save(self, anchor: Anchor) -> None:
-        """Store a checkpoint with its voters, if it is higher than the stored one."""
-        checkpoint, voters = anchor.checkpoint, anchor.voters
-        assert checkpoint is not None and voters is not None, "an audit ends at a certified block"
-        stored = self.load(checkpoint.ledger_id)
-        if stored is not None and stored.height >= checkpoint.height:
-            return
-        path = self._path(checkpoint.ledger_id)
+    def save(self, anchor: Anchor, chain: bytes | None = None) -> None:
+        """Store an anchor if it is higher than the stored one, and a voter chain file if given.
+
+        The caller must have verified that they have the same history as the stored anchor.
+        """
+        assert anchor.checkpoint is not None, "the genesis is not stored"
+        stored, stored_chain = self._read(anchor.checkpoint.ledger_id)
+        if stored is not None and stored.height >= anchor.height:
+            if chain is None:
+                return
+            anchor = stored
+        checkpoint, voters, chain = anchor.checkpoint, anchor.voters, chain or stored_chain
+        assert checkpoint is not None and voters is not None, "it is a certified block"
+        path = self.get_path(checkpoint.ledger_id)
         path.parent.mkdir(parents=True, exist_ok=True)
         content = {
             "height": checkpoint.height,
@@ -93,7 +114,10 @@ class TrustedCheckpointStore:
             "voters": [[node.hex() for node in nodes] for nodes in voters.sets()],
             "time_ms": anchor.time_ms,
         }
+        if chain is not None:
+            content["chain"] = chain.decode()
         replace_file(path, (json.dumps(content) + "\n").encode())
 
-    def _path(self, ledger_id: bytes) -> Path:
+    def get_path(self, ledger_id: bytes) -> Path:
+        """Return the path of a ledger's file, which may not exist."""
         return self._directory / f"{ledger_id.hex()}.json"

@@ -750,9 +750,7 @@ class Verifier:
                 f"an older copy: it ends before the trusted checkpoint at height {trusted.height}"
             )
         elif tree_head != (trusted.tree_size, trusted.root):
-            self._add_finding(
-                "ledger-forked", location, "it differs from the block that was verified earlier"
-            )
+            self._add_finding("ledger-forked", location, "it differs from the trusted checkpoint")
         else:
             self.result.steps["consistency"] = (
                 f"extends the trusted checkpoint at height {trusted.height}"

@@ -16,11 +16,8 @@ from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
 from audit.sources.replayed_source import with_derived_keys
-from audit.verify.trusted_checkpoint import (
-    CheckpointStoreCorrupt,
-    TrustedCheckpointStore,
-    default_directory,
-)
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
+from audit.verify.verifier import LedgerSource
 from cli.audit.bundle_content import extract_content, read_content, verify_body
 from cli.client import load_credentials, target_options
 from cli.output import (
@@ -35,7 +32,6 @@ from cli.output import (
 from cli.proof_files import (
     GenesisOption,
     VotersOption,
-    find_voters,
     require_genesis,
     write_new_file,
 )
@@ -102,7 +98,7 @@ def check(
     Equivocation evidence identifies the departments that signed two conflicting statements.
 
     The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
-    hand: --voters or --ledger, and the checkpoint that `audit verify` saved. Without any, the
+    hand: --voters or --ledger, and the one that `login` or an audit saved. Without any, the
     anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
     invalid or its content does not match. An access log that may lack a lookup is unconfirmed.
 
@@ -115,16 +111,17 @@ def check(
     self_test()
     genesis = require_genesis(genesis_path)
     data = read_text_file(file, bytes_max=PROOF_BYTES_MAX)
-    voters = find_voters(voters_path, genesis_path=genesis_path)
+    voters = None if voters_path is None else read_text_file(voters_path)
     if target is not None:
         token = load_credentials(target, token)
-    trusted = load_saved_anchors(genesis.ledger_id)
+    store = TrustedCheckpointStore()
+    trusted = store.list_anchors(genesis.ledger_id)
     content = None if content_path is None else partial(read_content, content_path)
     source = nullcontext() if target is None else open_ledger(target, token, genesis=genesis)
     try:
         with source as ledger:
-            if ledger is not None and not voters_path and not _is_about_predecessor(data, genesis):
-                voters = Prover(genesis, with_derived_keys(genesis, ledger)).voters()
+            if voters is None:
+                voters = _find_voter_chain(data, genesis, ledger, store)
             verified = check_file(
                 data, genesis, voters, trusted=trusted, ledger=ledger, content=content
             )
@@ -164,18 +161,16 @@ def _reject(file: Path, error: InvalidProof | UnconfirmedProof, output: Output) 
     raise SystemExit(exit_code) from None
 
 
-def _is_about_predecessor(data: bytes, genesis: GenesisFile) -> bool:
-    predecessors = {file.ledger_id.hex() for file in genesis.lineage[:-1]}
-    return data.startswith(_PROOF_PREFIX) and parse_proof(data).ledger_id in predecessors
-
-
-def load_saved_anchors(ledger_id: bytes) -> list[Anchor]:
-    """Return the trust anchor that `audit verify` saved for a ledger, or an empty list."""
-    try:
-        saved = TrustedCheckpointStore(default_directory()).load_anchor(ledger_id)
-    except CheckpointStoreCorrupt as error:
-        raise CommandError(str(error), error.remedy) from None
-    return [] if saved is None else [saved]
+def _find_voter_chain(
+    data: bytes, genesis: GenesisFile, ledger: LedgerSource | None, store: TrustedCheckpointStore
+) -> bytes | None:
+    """Return the chain of `ledger`, or else the saved chain of the ledger that a file is about."""
+    for file in genesis.lineage[:-1]:
+        if data.startswith(_PROOF_PREFIX) and parse_proof(data).ledger_id == file.ledger_id.hex():
+            return store.load_chain(file.ledger_id)
+    if ledger is None:
+        return store.load_chain(genesis.ledger_id)
+    return Prover(genesis, with_derived_keys(genesis, ledger)).voters()
 
 
 def check_file(
@@ -250,7 +245,7 @@ def _print_anchor(anchor: Anchor | None) -> None:
         print_labelled(
             "            ",
             "Keys that were discarded since then could have forged this. To rule that out, "
-            "pass a recent voter chain with --voters.",
+            "pass a department's public /verify/voters.json with --voters.",
         )
 
 

@@ -10,15 +10,22 @@ from typing import Any
 import click
 
 from audit.evidence.blame import collect_evidence
-from audit.evidence.forks import Relation, compare_checkpoint, compare_ledgers, read_head_anchor
+from audit.evidence.forks import (
+    Relation,
+    compare_checkpoint,
+    compare_ledgers,
+    is_signed_by,
+    read_head_anchor,
+)
 from audit.evidence.format import VerifiedEvidence, check_evidence
 from audit.evidence.statements import CheckpointSignature, Statements, parse_served_proposal
-from audit.leaves import read_ledger_id
+from audit.leaves import compute_roots, read_ledger_id
 from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import SourceUnreadable
-from cli.audit.check import evidence_as_json, load_saved_anchors, print_evidence
+from cli.audit.check import evidence_as_json, print_evidence
 from cli.client import CaOption, load_credentials, prefer_context
 from cli.output import CommandError, ExitCode, Output, console, output_options, print_labelled
 from cli.proof_files import (
@@ -26,14 +33,15 @@ from cli.proof_files import (
     VotersOption,
     check_path_is_free,
     find_genesis,
-    find_voters,
     write_new_file,
 )
-from ledger.checkpoints import are_conflicting
+from common.text_files import read_text_file
+from ledger.anchors import Anchor
+from ledger.checkpoints import are_conflicting, parse_certificate
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
-from ledger.store_keys import KeyValueReader
+from ledger.store_keys import CERTIFICATE, KeyValueReader, prefix_end
 
 Target = KeyValueReader | CheckpointFile
 
@@ -88,7 +96,8 @@ def compare_command(
     that joined later, compare the fingerprint of its enrolment.
 
     Exits with 1 for a fork or an accusation. Exits with 4 if a checkpoint is beyond the end of the
-    ledgers, or the only evidence is against former voters, who may have discarded their keys.
+    ledgers, the trust anchor confirms none of them, or the only evidence is against former voters,
+    who may have discarded their keys.
 
     \b
     concordat audit compare https://a.example:8400 https://b.example:8400 \\
@@ -98,42 +107,99 @@ def compare_command(
     genesis = find_genesis(genesis_path)
     if genesis is None and (len(targets) < 2 or voters_path or evidence_path):
         raise click.UsageError("a single target, --voters and --evidence need --genesis")
-    voters = find_voters(voters_path, genesis_path=genesis_path)
+    anchors = [] if genesis is None else _load_anchors(genesis, voters_path)
     if evidence_path is not None:
         check_path_is_free(evidence_path)
     with ExitStack() as stack:
         ledgers = _open_targets(targets, tokens, stack, genesis)
         pairs = _compare_all(targets, ledgers)
-        evidence = [] if genesis is None else _blame(ledgers, genesis, voters, evidence_path)
+        evidence = [] if genesis is None else _blame(ledgers, genesis, anchors, evidence_path)
+        doubtful = [] if genesis is None else _find_unconfirmed(targets, ledgers, genesis, anchors)
     relations = {pair["relation"] for pair in pairs}
     relation: Relation = next((each for each in _VERDICTS if each in relations), "same")
+    if relation in ("same", "prefix") and len(doubtful) < len(targets):
+        doubtful = []  # they are part of a confirmed history
     result: dict[str, Any] = {"relation": relation, "pairs": pairs, "evidence": None}
+    result["unconfirmed"] = doubtful
     accused = tuple(node for file in evidence for node in file.accused)
     if evidence:
         unconfirmed = tuple(node for file in evidence for node in file.unconfirmed)
         combined = replace(evidence[0], accused=accused, unconfirmed=unconfirmed)
         result["evidence"] = evidence_as_json(combined)
 
-    def print_text() -> None:
-        for pair in pairs:
-            if pair["relation"] == relation and relation in ("fork", "unknown"):
-                console.print(f"{pair['one']} and {pair['other']}: {_VERDICTS[relation]}")
-                for name, value in list(pair.items())[3:]:
-                    print_labelled(f"  {name.replace('_', ' '):18} ", str(value))
-        if pairs:
-            console.print(f"{len(targets)} ledgers: {_VERDICTS[relation]}")
-        for file in evidence:
-            print_evidence(file)
-        if genesis is None:
-            console.print("No signatures were checked. With --genesis, conflicting ones are named.")
-        elif not evidence:
-            console.print("No conflicting signatures were found.")
-
-    output.result(result, print_text)
+    output.result(result, lambda: _print_result(result, len(targets), evidence, genesis))
     if accused or (relation == "fork" and not evidence):
         raise SystemExit(ExitCode.FINDING)
-    if evidence or relation == "unknown":
+    if evidence or doubtful or relation == "unknown":
         raise SystemExit(ExitCode.UNCONFIRMED)
+
+
+def _print_result(
+    result: dict[str, Any],
+    target_count: int,
+    evidence: Sequence[VerifiedEvidence],
+    genesis: GenesisFile | None,
+) -> None:
+    relation = result["relation"]
+    for pair in result["pairs"]:
+        if pair["relation"] == relation and relation in ("fork", "unknown"):
+            console.print(f"{pair['one']} and {pair['other']}: {_VERDICTS[relation]}")
+            for name, value in list(pair.items())[3:]:
+                print_labelled(f"  {name.replace('_', ' '):18} ", str(value))
+    if result["pairs"]:
+        console.print(f"{target_count} ledgers: {_VERDICTS[relation]}")
+    for target in result["unconfirmed"]:
+        console.print(f"{target} is unconfirmed: the voters of the trust anchor did not sign it.")
+    for file in evidence:
+        print_evidence(file)
+    if genesis is None:
+        console.print("No signatures were checked. With --genesis, conflicting ones are named.")
+    elif not evidence:
+        console.print("No conflicting signatures were found.")
+
+
+def _load_anchors(genesis: GenesisFile, voters_path: Path | None) -> list[Anchor]:
+    voters = None if voters_path is None else read_text_file(voters_path)
+    saved = TrustedCheckpointStore().list_anchors(genesis.ledger_id)
+    return [TrustRoot(genesis, voters).anchor, *saved]
+
+
+def _find_unconfirmed(
+    targets: Sequence[str],
+    ledgers: Sequence[Target],
+    genesis: GenesisFile,
+    anchors: Sequence[Anchor],
+) -> list[str]:
+    return [
+        target
+        for target, ledger in zip(targets, ledgers, strict=True)
+        if not all(_is_confirmed(ledger, anchor, genesis) for anchor in anchors)
+    ]
+
+
+def _is_confirmed(ledger: Target, anchor: Anchor, genesis: GenesisFile) -> bool:
+    """Return whether a target contains the anchor, or a checkpoint that its voters signed."""
+    if anchor.checkpoint is None or anchor.voters is None:
+        return True
+    trusted, byzantine_voters = [anchor.checkpoint], genesis.genesis.byzantine_voters
+    newest = ledger if isinstance(ledger, CheckpointFile) else _read_newest_certificate(ledger)
+    if newest is not None and all(
+        is_signed_by(newest.checkpoint, newest.cosignatures, voters, byzantine_voters)
+        for voters in anchor.voters.sets()
+    ):
+        trusted.append(newest.checkpoint)
+    if isinstance(ledger, CheckpointFile):
+        return ledger.checkpoint in trusted
+    roots = compute_roots(ledger, [each.tree_size for each in trusted])
+    return any(roots.get(each.tree_size) == each.root for each in trusted)
+
+
+def _read_newest_certificate(store: KeyValueReader) -> CheckpointFile | None:
+    for _, value in reversed(list(store.scan(CERTIFICATE, prefix_end(CERTIFICATE)))):
+        with suppress(Malformed):
+            certificate = parse_certificate(value)
+            return CheckpointFile(certificate.checkpoint, certificate.signers)
+    return None
 
 
 def assign_tokens(targets: Sequence[str], tokens: Sequence[str]) -> list[str | None]:
@@ -229,11 +295,10 @@ def _compare(one: Target, other: Target) -> dict[str, Any]:
 
 
 def _blame(
-    ledgers: Sequence[Target], genesis: GenesisFile, voters: bytes | None, path: Path | None
+    ledgers: Sequence[Target], genesis: GenesisFile, anchors: Sequence[Anchor], path: Path | None
 ) -> list[VerifiedEvidence]:
     """Find equivocations, write their evidence to `path`, and confirm it against every anchor."""
     self_test()
-    anchors = [TrustRoot(genesis, voters).anchor, *load_saved_anchors(genesis.ledger_id)]
     checkpoints, proposals = [], []
     for ledger in ledgers:
         if isinstance(ledger, CheckpointFile):
@@ -245,7 +310,7 @@ def _blame(
     stores = [ledger for ledger in ledgers if not isinstance(ledger, CheckpointFile)]
     files = collect_evidence(genesis, stores, Statements(tuple(checkpoints), tuple(proposals)))
     if files:
-        anchors += filter(None, map(read_head_anchor, stores))
+        anchors = [*anchors, *filter(None, map(read_head_anchor, stores))]
     if path is not None:
         for number, data in enumerate(files, 1):
             write_new_file(path if number == 1 else path.with_stem(f"{path.stem}-{number}"), data)

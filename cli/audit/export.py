@@ -9,7 +9,7 @@ import click
 from audit.export import export_ledger
 from audit.mirror import Mirror
 from audit.sql.tables import SCHEMA
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.output import Output, console, format_option, progress_bar
 from cli.proof_files import check_path_is_free
 from ledger.checkpoints import cosigner_name, from_note
@@ -46,7 +46,7 @@ def export(layout: str, directory: Path, mirror_path: Path, output: Output) -> N
     concordat audit export --layout parquet -o tables
     """
     check_path_is_free(directory)
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         verified = status_json(mirror.status)
         directory.absolute().parent.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(prefix=".export-", dir=directory.absolute().parent) as temporary:

@@ -16,7 +16,7 @@ from audit.attribution import RECEIPTS_NOTE
 from audit.mirror import Mirror
 from audit.sql.database import QueryResult
 from audit.sql.tables import Tables
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.audit.query import print_result
 from cli.output import CommandError, Output, console, format_option, output_options
 from cli.proof_files import write_new_file
@@ -129,7 +129,7 @@ def leak(department: str, mirror_path: Path, output: Output) -> None:
 
 def _load(mirror_path: Path) -> tuple[Mirror, Lineage]:
     """Return the mirror, closed again, and its lineage."""
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         tables = Tables(mirror.genesis.ledger_id, time_ms=mirror.status.time_ms)
         for name, order in _LINEAGE_TABLES.items():
             tables.rows[name] = mirror.database.query(f"FROM {name} ORDER BY {order}").rows

@@ -8,6 +8,8 @@ from typing import Any
 import click
 
 from audit.mirror import Mirror, MirrorStatus
+from audit.mirror.reader import confirm_mirror
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.output import progress_bar
 from ledger.timestamps import format_time
 
@@ -25,11 +27,13 @@ mirror_option = click.option(
 
 @contextmanager
 def open_mirror(path: Path) -> Iterator[Mirror]:
-    """Open a mirror, and show the progress if its tables or findings have to catch up."""
+    """Open a mirror that the saved trust anchor confirms, and show the progress of catching up."""
     with (
         progress_bar("Reading the mirror") as update,
         Mirror.open(path, lambda phase, done, total: update(done, total, phase)) as mirror,
     ):
+        anchor = TrustedCheckpointStore().load_anchor(mirror.status.ledger_id)
+        confirm_mirror(path, mirror.status, anchor)
         yield mirror
 
 

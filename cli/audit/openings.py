@@ -24,7 +24,7 @@ from audit.sql.requested_fields import (
     Selection,
     import_openings,
 )
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.audit.query import resolve_names
 from cli.client import ReasonOption, connect, target_options
 from cli.output import (
@@ -110,7 +110,7 @@ def openings(
     from_ms, to_ms = from_ms or 0, LATEST_MS if to_ms is None else to_ms
     if not 0 <= from_ms < to_ms <= LATEST_MS:
         raise click.UsageError("--to must be later than --from, and both between 1970 and 9998")
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         grant = grant and resolve_names(mirror, {"grant": grant})["grant"]
     selection = Selection(grant or "", from_ms, to_ms)
     request = {"grant_id": grant, "from_ms": from_ms, "to_ms": to_ms, "reason": reason}
@@ -119,7 +119,7 @@ def openings(
     statuses = [_fetch_status(each, token) for each in sources if is_live(each)]
     with ExitStack() as stack:
         files = [(each, stack.enter_context(_fetch(each, token, request))) for each in sources]
-        mirror = stack.enter_context(Mirror.open(mirror_path))
+        mirror = stack.enter_context(open_mirror(mirror_path))
         try:
             summary = import_openings(
                 mirror.database,

@@ -32,6 +32,7 @@ from cli.proof_files import (
     require_genesis,
     write_new_file,
 )
+from cli.trust_anchor import confirm_source
 from common.click_help import CommandWithLists
 from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from contracts.request_signatures import RequestSignature
@@ -136,6 +137,7 @@ def prove(
             check_ledger(target, read_ledger_id(source), genesis)
         store = with_derived_keys(genesis, source)
         prover = Prover(genesis, store)
+        confirm_source(target, genesis, prover.voters())
         values = list(_parse_arguments(store, argument_names, arguments))
         if kind == "bundle":
             receipts = prover.find_receipts(values[0])

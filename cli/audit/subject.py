@@ -18,7 +18,7 @@ from audit.analysis.subject_accesses import (
 )
 from audit.attribution import DISPUTE_REMEDY
 from audit.mirror import Mirror
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.client import Client, connect, target_options
 from cli.output import (
     CommandError,
@@ -102,12 +102,12 @@ def subject(
     """
     clients = _connect_providers(providers, token, dataset)
     number = _read_identifier(identifier)
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         periods = list_retained_periods(mirror)
         identifier = _parse_number(mirror, number, dataset, field)
     search = {"identifier": number, "dataset": dataset, "field": field, "reason": reason}
     responses, failures = _fetch_accesses(clients, periods, search)
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         now_ms = time.time_ns() // 1_000_000
         audit = SubjectAudit(mirror, identifier, dataset=dataset, now_ms=now_ms)
         for url, provider_responses in responses:

@@ -7,10 +7,9 @@ import click
 from click.core import ParameterSource
 
 from audit.mirror import Mirror, MirrorStatus, SyncResult, sync_mirror
-from audit.mirror.sync import SourceUnconfirmed
 from audit.sources.loader import is_live
 from audit.sources.mirror_source import STATUS_FILE
-from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli import contexts
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import load_credentials, resolve_target, target_options
@@ -46,8 +45,8 @@ def sync(
     interrupted sync continues where it stopped when you repeat the command; until then, other
     commands see none of its blocks. A successor ledger needs a new mirror.
 
-    The first sync trusts only the genesis and the checkpoint of any earlier audit, so use a node
-    that you trust: the keys of former voters can forge a whole ledger.
+    The saved trust anchor must confirm the source and the mirror (exit code 4). Without one from
+    `concordat login --voters` or an earlier audit, the keys of former voters can forge a ledger.
 
     \b
     concordat audit sync https://node.example:8400 --genesis genesis.json \\
@@ -56,20 +55,17 @@ def sync(
     """
     self_test()
     source, genesis = _choose_source(source, genesis_path, mirror_path, token)
-    checkpoints = TrustedCheckpointStore(default_directory())
-    try:
-        with progress_bar("Synchronizing") as update:
-            result = sync_mirror(
-                mirror_path,
-                source,
-                genesis=genesis,
-                token=load_credentials(source, token),
-                progress=lambda step, done, total: update(done, total, step),
-                anchor=checkpoints.load_newest_anchor(genesis),
-                retry_now=True,
-            )
-    except SourceUnconfirmed as error:
-        raise CommandError(str(error), error.remedy, exit_code=ExitCode.UNCONFIRMED) from None
+    checkpoints = TrustedCheckpointStore()
+    with progress_bar("Synchronizing") as update:
+        result = sync_mirror(
+            mirror_path,
+            source,
+            genesis=genesis,
+            token=load_credentials(source, token),
+            progress=lambda step, done, total: update(done, total, step),
+            anchor=checkpoints.load_newest_anchor(genesis),
+            retry_now=True,
+        )
     if result.anchor is not None:
         checkpoints.save(result.anchor)
     value = {

@@ -12,7 +12,7 @@ from audit.sources.loader import open_ledger
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.spill import ScratchStore
 from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records, identify_ledger
-from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import STEPS, AuditResult, LedgerSource, Level, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
 from cli.client import load_credentials, resolve_target, target_options
@@ -57,7 +57,7 @@ LEVELS = ("structure", "signatures", "full")
         "CONCORDAT_AUDIT_STATE_DIR]"
     ),
 )
-@click.option("--no-state", is_flag=True, help="Neither load nor save a trusted checkpoint.")
+@click.option("--no-state", is_flag=True, help="Ignore the saved trust anchor, and save none.")
 @click.option(
     "--dask",
     metavar="ADDRESS",
@@ -86,8 +86,8 @@ def verify(
 
     The command saves the last verified checkpoint of each ledger and rejects a ledger that
     conflicts with it. A copy that ends before it is reported as older, and is unconfirmed (exit
-    code 4) if the voters have changed since. The first audit trusts only the genesis, so run it on
-    a node that you trust: the keys of former voters can forge a whole ledger.
+    code 4) if the voters have changed since. Without `concordat login --voters`, the first audit
+    trusts only the genesis, and the keys of former voters can forge a whole ledger.
 
     If GENESIS belongs to a successor of the
     ledger in TARGET, the command lists the records that were certified in TARGET after the
@@ -100,7 +100,7 @@ def verify(
     self_test()
     target, genesis = resolve_target(target), require_genesis(genesis_path)
     token = load_credentials(target, token)
-    checkpoint_store = TrustedCheckpointStore(state_dir or default_directory())
+    checkpoint_store = TrustedCheckpointStore(state_dir)
     trusted = None if no_state else checkpoint_store.load_newest_anchor(genesis)
     with LevelDbScratchStore() as scratch, open_ledger(target, token) as source:
         if isinstance(source, DirectorySource) and source.directory != Path(target):

@@ -27,6 +27,7 @@ from cli.output import (
     print_fields,
 )
 from cli.proof_files import check_path_is_free, write_new_file
+from cli.trust_anchor import confirm_source
 from common.click_types import ExistingFile, translation_option
 from common.founding import (
     assemble_genesis,
@@ -429,6 +430,7 @@ def invite(url: str, token: str | None, output_path: Path, output: Output) -> No
     client = connect(url, token)
     genesis = parse_genesis_file(client.request("GET", "/verify/genesis.json").content)
     invitation = Invitation(genesis, client.request("GET", "/verify/voters.json").content)
+    confirm_source(url, genesis, invitation.voters)
     write_new_file(output_path, invitation.to_json())
     values = {"file": output_path, "fingerprint": invitation.fingerprint}
     output.result(values, lambda: print_fields("invitation", values))

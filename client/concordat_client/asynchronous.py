@@ -149,6 +149,7 @@ class AsyncClient:
         *,
         genesis: File | None = None,
         voters: File | None = None,
+        trusted: Sequence[Anchor] = (),
         checkpoint_file: str | Path | None = None,
         http_factory: Callable[[], httpx2.AsyncClient] | None = None,
         retry_period_s: float = RETRY_PERIOD_S,
@@ -161,6 +162,7 @@ class AsyncClient:
             genesis: The ledger's genesis file, as a path or bytes. Enables verification.
             voters: The ledger's voter chain, as a path or bytes. The node's own chain must
                 follow from its trust anchor. If omitted, the node's first chain is trusted.
+            trusted: Further trust anchors of this ledger, which must confirm every result.
             checkpoint_file: Where to persist the latest verified checkpoint. Defaults to the
                 genesis path plus `.seen`, or to memory only if `genesis` is bytes.
             http_factory: Creates an HTTP client with custom timeouts or certificates. It is called
@@ -195,6 +197,7 @@ class AsyncClient:
         if genesis is not None:
             self._genesis = read_text_file(genesis)
             self._trust = TrustRoot(self._genesis, voters)
+            self._trusted = tuple(trusted)
             self._verified_grants: set[tuple[str, str, str | None]] = set()
             self._anchor_expiry_s = 0.0
             if checkpoint_file is None and not isinstance(genesis, bytes):
@@ -451,7 +454,7 @@ class AsyncClient:
         The chain is fetched again if it is old, lacks a voter change or lacks a consistency proof.
         """
         trust = self._require_trust()
-        trusted = [trust.anchor]
+        trusted = [trust.anchor, *self._trusted]
         if stored := self._checkpoints.read_anchor():
             trusted.append(stored)
         with suppress(VoterMismatch, UnconfirmedProof):

@@ -168,7 +168,7 @@ def test_write_says_as_whom_it_acts(node: Department) -> None:
     log_in(node, "auditor")
     token = node.tokens["delegate"]
     assert "(auditor)" in get_actor(*WRITE)
-    assert "(delegate)" in get_actor(*WRITE, CONCORDAT_TOKEN=token)
+    assert "(delegate)" in get_actor(*WRITE, CONCORDAT_TOKEN=token, CONCORDAT_URL=get_url(node))
     assert "(delegate)" in get_actor(*WRITE, "--token", token, "--context", "work")
     assert "(steward)" in get_actor("--context", "work", *WRITE)
     variables = {"CONCORDAT_TOKEN": token, "CONCORDAT_URL": OTHER_URL}

@@ -147,6 +147,7 @@ def _show_verify(ctx: PageContext) -> PageResponse:
         "verify.html",
         fingerprint=genesis.fingerprint,
         titles=_department_titles(ctx),
+        verify_urls=_list_verify_urls(ctx),
         reasons=REASONS,
         kinds=KINDS,
         terms=_vocabulary_terms(ctx.department),
@@ -160,6 +161,7 @@ def _download_offline_page(ctx: PageContext) -> PageResponse:
         title=ctx.translator.localize(ctx.department.node.genesis.genesis),
         fingerprint=ctx.department.node.genesis.fingerprint,
         titles=_department_titles(ctx),
+        verify_urls=_list_verify_urls(ctx),
         reasons=REASONS,
         kinds=KINDS,
         terms=_vocabulary_terms(ctx.department),
@@ -173,6 +175,14 @@ def _download_offline_page(ctx: PageContext) -> PageResponse:
     )
     disposition = ("Content-Disposition", 'attachment; filename="verify.html"')
     return PageResponse(page.template, page.context, headers=(disposition,))
+
+
+def _list_verify_urls(ctx: PageContext) -> list[str]:
+    """Return the absolute URLs of this page at this node and at the other departments."""
+    config, url = ctx.department.node.config, ctx.request.url
+    own = config.console.public_url or f"{url.scheme}://{url.netloc}"
+    sites = (site.rstrip("/") for site in (own, *config.consoles.values()))
+    return [f"{site}/verify" for site in dict.fromkeys(sites)]
 
 
 @cache
