@@ -70,7 +70,7 @@ def connect_python_client(
         exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
         raise CommandError(
             error.message,
-            error.remedy,
+            "Use a current node of your department." if is_unconfirmed else error.remedy,
             exit_code=ExitCode.UNCONFIRMED if is_unconfirmed else exit_code,
             code=error.code,
         ) from None

@@ -13,6 +13,7 @@ from pathlib import Path
 from stat import S_ISDIR
 
 from audit.leaves import read_ledger_id
+from audit.proofs.trust import CHAIN_BYTES_MAX
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
 from audit.sources.live_source import LiveSource
@@ -21,7 +22,6 @@ from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
 from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
-    CERTIFICATE_BYTES_MAX,
     Checkpoint,
     Cosignature,
     from_note,
@@ -29,7 +29,7 @@ from ledger.checkpoints import (
 )
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
-from ledger.notes import NOTE_BYTES_MAX, parse_note
+from ledger.notes import parse_note
 from ledger.text_files import normalize_text
 
 
@@ -134,7 +134,7 @@ def read_checkpoint(path: Path) -> CheckpointFile:
     """Read a checkpoint file. Raises SourceUnreadable if it is missing or in no known format."""
     try:
         with path.open("rb") as file:  # not `read_text_file`, because a certificate is binary
-            data = file.read(max(NOTE_BYTES_MAX, CERTIFICATE_BYTES_MAX) + 1)
+            data = file.read(CHAIN_BYTES_MAX)  # a trusted checkpoint may include a voter chain
     except OSError as error:
         raise SourceUnreadable(f"{path} cannot be read: {error.strerror}") from None
     try:

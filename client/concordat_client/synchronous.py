@@ -8,7 +8,7 @@ import time
 import warnings
 from threading import Lock
 from time import sleep
-from collections.abc import Generator, Iterator, Callable, Mapping
+from collections.abc import Generator, Iterator, Callable, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import date

@@ -46,7 +46,7 @@ _SUCCESSOR_PREFIX = b"\x9a"
 
 VOTER_CHAIN_REMEDY = (
     "If the voters have changed since the genesis, also pass the ledger's latest voter chain. "
-    "`concordat audit prove voters` exports it."
+    "Download it from /verify/voters.json at a department that you trust."
 )
 
 

@@ -129,6 +129,17 @@ def test_proof_is_checked_against_the_saved_anchor_after_a_new_login(node: Depar
     assert "anchor      height" in run("audit", "check", "proof.json").stdout
 
 
+def test_login_accepts_newer_and_older_chains_of_one_history(node: Department) -> None:
+    for name in ("older", "newer"):
+        log_in(node, "delegate")
+        run("consortium", "propose", "change-setting", "release-window-ms", 21000, "--reason", name)
+        log_in(node, "auditor", "--genesis", node.folder / "genesis.json")
+        run("audit", "prove", "voters", "-o", name)
+        log_in(node, "auditor", "--voters", name)
+    log_in(node, "auditor", "--voters", "older")
+    assert "extends the trusted checkpoint" in run("audit", "verify").stdout
+
+
 def test_audit_never_trusts_a_genesis_from_the_node(node: Department) -> None:
     log_in(node, "auditor")
     assert "--genesis" in run("audit", "verify", status=2).stderr

@@ -180,6 +180,7 @@ def test_page_confirms_old_proof_with_node_and_never_forged_one(
     expect(result).to_contain_text(f"block {attack.current.checkpoint.height}")
     drop(page, attack.files["forged proof"])
     expect(result).to_contain_text("This proof is unconfirmed")
+    expect(result).to_contain_text(f"You do not need to sign in: {node.url}/verify")
 
 
 def test_record_page_is_verified_only_with_its_own_proof(
