@@ -130,9 +130,9 @@ def test_proof_is_checked_against_the_saved_anchor_after_a_new_login(node: Depar
 
 
 def test_login_accepts_newer_and_older_chains_of_one_history(node: Department) -> None:
-    for name in ("older", "newer"):
+    for name, value in (("older", 21000), ("newer", 22000)):
         log_in(node, "delegate")
-        run("consortium", "propose", "change-setting", "release-window-ms", 21000, "--reason", name)
+        run("consortium", "propose", "change-setting", "release-window-ms", value, "--reason", name)
         log_in(node, "auditor", "--genesis", node.folder / "genesis.json")
         run("audit", "prove", "voters", "-o", name)
         log_in(node, "auditor", "--voters", name)

@@ -27,8 +27,9 @@ NAMING_A_NODE = {
 
 ARGUMENTS = NAMING_A_NODE | {
     "audit prove": "voters -o out",
-    "dataset add": "genesis.json",
+    "dataset add": "rows.csv",
     "dataset add-service": "genesis.json",
+    "dataset propose": "residents",
     "exchange find": "A-17",
 }
 """Arguments that cannot be derived from a command's parameters."""
@@ -45,6 +46,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def sent(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Sent:
     """Log in to two nodes, and provide the host and token of each later request."""
     monkeypatch.chdir(folder)
+    Path("rows.csv").write_text("name\nAda\n")
     genesis = (folder / "genesis.json").read_text()
     for name in ("first", "last"):
         contexts.save(

@@ -19,13 +19,11 @@ from support.command_tree import get_options, walk_commands
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.mirrors import create_mirror, write_export
 
+from audit.evidence.forks import build_consistency_path
 from audit.proofs.build import Prover
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.main import main
 from ledger.codec import encode
-from ledger.tree import consistency_proof
-from ledger.types import TreeSize
-from node.replication.storage.leveldb import tree_node_reader
 
 VERIFIERS = {
     "audit check": ("{}.proof", "{}.proof --ledger {}.data", "{}.proof --voters {}.chain"),
@@ -92,10 +90,9 @@ def serve(_: object, request: httpx2.Request) -> httpx2.Response:
         case "/verify/voters.json" | "/v1/ledger/voters":
             body = prover.voters(query.get("tree_size", 0))
         case "/v1/ledger/consistency" if query["new"] <= branch.checkpoint.tree_size:
-            nodes = tree_node_reader(branch, TreeSize(branch.checkpoint.tree_size))
-            path = consistency_proof(
-                nodes, old_size=TreeSize(query["old"]), new_size=TreeSize(query["new"])
-            )
+            path = build_consistency_path(branch, old_size=query["old"], new_size=query["new"])
+            if query["old"].bit_count() == 1:
+                path = path[1:]  # RFC 9162 omits the old root
             body = {"hashes": [b64encode(digest).decode() for digest in path]}
         case _ if "start" in query:
             end = min(query["start"] + query["count"], branch.checkpoint.tree_size)
