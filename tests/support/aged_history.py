@@ -32,6 +32,7 @@ from contracts.grants import GrantApprove, GrantDecision, GrantRequest, get_gran
 from contracts.limits import Limits
 from contracts.membership import AddIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
+from contracts.request_signatures import RequestSignature
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import encode_access_id
@@ -554,8 +555,14 @@ class HistoryWriter:
         }
         subjects = exchanges.group_tags({tag.tag: FIELDS})
         blinding = os.urandom(32)
+        # Only its size matters.
+        signature = RequestSignature(2**40, os.urandom(32), bytes(32), os.urandom(64))
         served = ProviderEntry(
-            subjects=subjects, subjects_blinding=blinding, subjects_epoch=key.epoch, **shared
+            subjects=subjects,
+            subjects_blinding=blinding,
+            subjects_epoch=key.epoch,
+            request_signature=signature,
+            **shared,
         )
         requested = ConsumerEntry(
             case=f"case-{self._history.lookups}",

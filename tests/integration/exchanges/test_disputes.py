@@ -59,7 +59,7 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
         app.set_reply(Reply({}))
         for method in ("GET", "PUT"):
             (await app.call(method)).raise_for_status()
-        for where in ({"id_number": NAMED}, {}):
+        for where in ({"id_number": NAMED}, {"name": "Ada Example"}):
             (await pair.exchange(where)).close()
         export = replace(pair.build_request(), query=b'{"all": true, "format": "csv"}')
         assert await send(pair, pair.consumer.consumer._fetcher.sign(export)) == "served"
