@@ -32,7 +32,7 @@ Filters go inside `filter_panel` (`macros.html`), which moves them below the con
 
 Templates can use `_("…")`, `{% trans %}`, `department(name)` and the filters that `app` registers,
 such as `date`, `datetime`, `ago` and `number`. An undefined name is an error. `{{ proof_seal(…) }}`
-puts a seal beside a fact that the ledger proves (`templates/seal.html`). Source texts are English;
+puts a seal beside facts that the browser verifies (see `seals`). Source texts are English;
 `make messages` extracts them to `common/locale`. Styles are in `static/style.css`. Scripts are ES
 modules in `static/`, which a page loads in its `head` block:
 `<script type="module" src="{{ static("name.js") }}"></script>`.

@@ -33,7 +33,7 @@ from node.errors import StatsNotReady, Unavailable, describe_unavailable
 from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.ledger_time import get_standstill_end_ms
 from node.replication.storage.ledger_view import LedgerView
-from node.web.console import csrf, login, navigation, post_redirect, tables
+from node.web.console import csrf, login, navigation, post_redirect, seals, tables
 from node.web.console.confirmation import ConfirmationRequired
 from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import (
@@ -421,6 +421,7 @@ class Console:
             root_path=self._root_path,
             logo=draw_seal([True] * 5, checked=True),
             draw_seal=draw_seal,
+            seals=seals,
             widgets=Widgets(translator),
             static=lambda name: self._static_url + name,
         )
@@ -447,6 +448,7 @@ class Console:
                 name, get_current_terms(self._node.view()), text
             ),
             time=translator.format_time,
+            unverified=seals.mark_unverified,
             weekday=translator.format_weekday,
         )
         return environment

@@ -157,8 +157,8 @@ class RecordDescriber:
             values |= self._describe_batch(record)
         elif record.grant_ids:
             grant = get_grant(self._view, record.grant_ids[0])
-            assert grant is not None, "only denials can name an unknown grant"
-            values |= self._describe_grant(grant)
+            # Only an edited store lacks the grant. The page must open, so that its seal can fail.
+            values |= self._describe_grant(grant) if grant else {"who": "?", "what": "?"}
         elif datasets := list_datasets(self._view, record.header.department, body):
             values["what"] = self._dataset_title(datasets[0])
         variant = VARIANTS[kind](body) if kind in VARIANTS else ""

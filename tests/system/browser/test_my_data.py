@@ -240,7 +240,7 @@ def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> 
 
     page.route("**/my-data/list.json*", shorten)
     sign_in(page, site.person)
-    expect(page.locator("#check")).to_contain_text("This log failed verification")
+    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")
     expect(page.locator("#complete")).to_be_hidden()
 
 
@@ -254,7 +254,7 @@ def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> N
     sign_in(page, site.person)
     page.route("**/my-data", hide)
     page.reload()
-    expect(page.locator("#check")).to_contain_text("This log failed verification")
+    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")
 
 
 @pytest.mark.parametrize(
@@ -426,3 +426,36 @@ def test_parent_sees_child_log_and_end_of_representation(site: MyDataSite) -> No
     expect(page.locator(".head")).to_contain_text(
         f"number {NEIGHBOUR.id_number}, whom you represent"
     )
+
+
+def test_each_displayed_term_is_compared_with_the_proof(site: MyDataSite) -> None:
+    page = site.open()
+    sign_in(page, site.person)
+    genuine = page.request.get("/my-data").text()
+    claims = re.findall("<tr data-receipts='([^']+)'", genuine)[0]
+    (records, terms, time_ms, fields, is_emergency), *others = json.loads(claims)
+    altered_terms = [[*terms[:i], "other", *terms[i + 1 :]] for i in range(len(terms))]
+    variants = [
+        *([records, each, time_ms, fields, is_emergency] for each in altered_terms),
+        [records * 2, terms, time_ms, fields, is_emergency],
+        [records, terms, time_ms - 1, fields, is_emergency],
+        [records, terms, time_ms, fields[1:], is_emergency],
+        [records, terms, time_ms, [*fields, "other"], is_emergency],
+        [records, terms, time_ms, fields, not is_emergency],
+    ]
+    bodies = (genuine.replace(claims, json.dumps([each, *others])) for each in variants)
+    page.route(
+        "**/my-data", lambda route: route.fulfill(body=next(bodies), content_type="text/html")
+    )
+    for _ in variants:
+        page.goto("/my-data")
+        expect(page.locator("[data-state=invalid]")).to_be_visible()
+
+
+@pytest.mark.parametrize("status", [404, 502])
+def test_log_without_its_proof_fails_verification(site: MyDataSite, status: int) -> None:
+    page = site.open()
+    sign_in(page, site.person)
+    page.route("**/my-data/list.json*", lambda route: route.fulfill(status=status))
+    page.reload()
+    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")

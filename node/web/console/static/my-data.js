@@ -1,5 +1,9 @@
 // Verifies that a data subject's access log is complete, and that the page displays the verified log.
 
+import { classifyError, fetchText, load, matches } from "./proofs.js";
+
+const DAY_MS = 86_400_000;
+
 const status = document.getElementById("check");
 const print = document.getElementById("print");
 
@@ -22,25 +26,59 @@ function showAnchor({ time_ms: time }) {
   anchor.hidden = false;
 }
 
-async function fetchText(url) {
-  const response = await fetch(url);
-  if (!response.ok) throw new Error(`${url}: ${response.status}`);
-  return response.text();
+const marked = (name) => Array.from(document.querySelectorAll(`[data-${name}]`), (item) => item.dataset[name]);
+
+/** Returns whether an access has this time. Of a day's folded accesses, the facts have only the last. */
+function hasTime({ records, time_ms: last }, time) {
+  return time === last || (records.length > 1 && time < last && time >= last - (last % DAY_MS));
 }
 
-/** Returns whether the page lists the proven periods, receipts, searches, exports and calls, and no others. */
-function matchesPage({ period, periods, accesses, notices }) {
-  const marked = (name) => Array.from(document.querySelectorAll(`[data-${name}]`), (item) => item.dataset[name]);
-  const displayed = marked("receipts").flatMap((ids) => ids.trim().split(/\s+/));
-  const proven = accesses.flatMap(({ records }) => records.map((id) => id.slice(0, 16)));
-  const provenIds = new Set(proven);
-  const hasReceipts = "truncated" in status.dataset
-    ? displayed.every((id) => provenIds.has(id))
-    : displayed.sort().join() === proven.sort().join();
-  const counts = notices.map((each) => `${each.grant_id} ${each.searches} ${each.exports} ${each.calls}`);
+/** Returns whether the page lists the proven accesses with their terms, and no others. */
+function matchesAccesses({ accesses }, grants) {
+  const proven = new Map();
+  for (const access of accesses) {
+    const { consumer, provider, dataset, mode, purpose, description } = access;
+    for (const id of access.records) {
+      const key = JSON.stringify([id.slice(0, 16), consumer, `${provider}/${dataset}`, mode, purpose, description]);
+      if (!proven.has(key)) proven.set(key, { candidates: [], shown: 0 });
+      proven.get(key).candidates.push(access);
+    }
+  }
+  for (const [records, terms, time, fields, isEmergency] of marked("receipts").flatMap((text) => JSON.parse(text))) {
+    const entries = records.map((id) => proven.get(JSON.stringify([id, ...terms])));
+    for (const entry of entries) {
+      if (!entry || entry.shown === entry.candidates.length) return false;
+      entry.shown += 1;
+    }
+    // A record can have several receipts about the person, and the page can fold several grants.
+    const candidates = entries.flatMap((entry) => entry.candidates);
+    const isProven =
+      candidates.some((each) => hasTime(each, time)) &&
+      candidates.some((each) => Boolean(grants.get(each.grant_id).emergency) === isEmergency) &&
+      candidates.some((each) => each.records.length > 1 || each.fields.every((name) => fields.includes(name))) &&
+      fields.every((name) => candidates.some((each) => each.fields.includes(name)));
+    if (!isProven) return false;
+  }
+  return "truncated" in status.dataset || [...proven.values()].every((entry) => entry.shown === entry.candidates.length);
+}
+
+/** Returns whether the page lists the proven searches, exports and calls with their terms, and no others. */
+function matchesNotices({ notices }, grants) {
+  const claims = marked("notice").map((text) => JSON.parse(text));
+  const proven = notices.map((notice) => ({ ...notice, has_voids: grants.get(notice.grant_id).voided > 0 }));
+  return claims.length === proven.length && proven.every((notice, i) => matches(notice, claims[i]));
+}
+
+function matchesPeriods({ period, periods }) {
   const bounds = periods.map((each) => `${each.number} ${each.start_ms} ${each.end_ms}`);
-  const hasPeriods = status.dataset.shown === `${period}` && marked("period").join() === bounds.join();
-  return hasPeriods && hasReceipts && marked("notice").join() === counts.join();
+  return status.dataset.shown === `${period}` && marked("period").join() === bounds.join();
+}
+
+/** Returns the grants in an access log that has been verified, by ID. */
+async function readGrants(accessLog) {
+  const { GRANT, unbase64, unpack } = await load("./verify.js");
+  const { grants } = JSON.parse(accessLog).statement;
+  return new Map(grants.map((each) => [each.grant_id, GRANT(unpack(unbase64(each.state.value)))]));
 }
 
 /** Returns whether the page names the proven numbers, and every register that the proof does not fully cover. */
@@ -53,14 +91,15 @@ function matchesScope({ identifiers, uncovered }) {
 
 async function check() {
   showState("checking");
-  const { InvalidProof, Unconfirmed } = await import("./verify.js");
   try {
-    const { verifyAccessLog } = await import("./access-log.js");
-    const { verifyAnchored } = await import("./anchor.js");
+    const { verifyAccessLog } = await load("./access-log.js");
+    const { verifyAnchored } = await load("./anchor.js");
     const accessLog = await fetchText(status.dataset.list);
     const result = await verifyAnchored((...files) => verifyAccessLog(...files, showProgress), accessLog);
     const { facts } = result;
-    if (!matchesPage(facts) || !matchesScope(facts)) return showState("invalid");
+    const grants = await readGrants(accessLog);
+    const comparisons = [matchesAccesses, matchesNotices, matchesPeriods, matchesScope];
+    if (!comparisons.every((compare) => compare(facts, grants))) return showState("invalid");
     // The portal also knows of departments that are late with their index, which no proof shows.
     const isPartial = "partial" in status.dataset;
     const complete = document.getElementById("complete");
@@ -81,7 +120,7 @@ async function check() {
     }
     return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
   } catch (error) {
-    if (!(error instanceof Unconfirmed)) return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
+    if (error.code !== "unconfirmed") return showState(classifyError(error));
     showAnchor(error.values.anchor);
     return showState("unconfirmed");
   }

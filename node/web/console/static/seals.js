@@ -1,9 +1,12 @@
 // Verifies the proof behind each seal on a page, and fills the seal's centre if the proof is valid.
 //
-// A seal carries its proof's URL and the values that the page displays. Seals are verified one at a
-// time as they scroll into view. A valid result is cached for ten minutes.
+// A seal has one or more sources: a proof's URL, and the values from which the page was rendered
+// (`node/web/console/seals.py`). Seals are verified one at a time: that of a frame at once, and the
+// others as they scroll into view.
 
-const CACHE_MS = 600_000;
+import { classifyError, fetchText, load, matches } from "./proofs.js";
+
+const FAILURES = ["invalid", "unavailable"];
 
 const popover = document.getElementById("certificate");
 const part = (name) => popover.querySelector(`[data-part="${name}"]`);
@@ -17,64 +20,79 @@ let queue = Promise.resolve();
 async function loadVerifier() {
   const base = new URL("../../../verify/", import.meta.url); // the node may be under a sub-path
   const trusted = ["genesis", "voters"].map((name) => fetchText(new URL(`${name}.json`, base)));
-  const [{ ring }, { InvalidProof, verify }] = [await import("./ring.js"), await import("./verify.js")];
-  return { ring, InvalidProof, verify, trusted: await Promise.all(trusted) };
+  const [{ ring }, library, ...files] = await Promise.all([load("./ring.js"), load("./verify.js"), ...trusted]);
+  return { ...library, ring, trusted: files };
 }
 
-async function fetchText(url) {
-  const response = await fetch(url);
-  if (!response.ok) throw new Error(`${url}: ${response.status}`);
-  return response.text();
+/** Adds the proven bytes and values to the facts of a proof that has been verified. */
+async function readFacts(facts, { record, item, state }) {
+  const { hex, sha, unbase64, unpack } = await verifier;
+  const hash = async (encoded) => hex(await sha(unbase64(encoded)));
+  function toJson(value) {
+    if (Array.isArray(value)) return value.map(toJson);
+    if (typeof value === "bigint") return `${value}`;
+    return value instanceof Uint8Array ? hex(value) : value;
+  }
+  if (!record) return { ...facts, state: toJson(unpack(unbase64(state.value))) };
+  const [, header] = unpack(unbase64(record.leaf));
+  const ids = unpack(header).flat(Infinity).filter((value) => value instanceof Uint8Array).map(hex);
+  return {
+    ...facts,
+    leaf: await hash(record.leaf),
+    item: item && (await hash(item)),
+    ids: Object.fromEntries([facts.record_id, ...ids].map((id) => [id, true])),
+  };
 }
 
-/** Returns whether the proven facts match the displayed values, keyed like `request.fields`. */
-function matches(facts, claims) {
-  const value = (name) => name.split(".").reduce((object, key) => object?.[key], facts);
-  return Object.entries(claims).every(
-    ([name, expected]) => JSON.stringify(value(name)) === JSON.stringify(expected),
-  );
-}
-
-/** Verifies a proof, and returns its signers and whether it matches the displayed values. */
-async function verifyProof({ proof, claims }) {
-  const key = `${proof} ${claims}`;
-  const cached = JSON.parse(sessionStorage.getItem(key));
-  if (cached && Date.now() - cached.at < CACHE_MS) return cached;
+/** Verifies a source's proof and returns its signers. Throws unless it shows what is claimed. */
+async function verifySource({ proof, claims }) {
   const { verify, trusted } = await verifier;
-  const { facts, voters, height, time_ms: time } = await verify(await fetchText(proof), ...trusted);
-  const isValid = matches(facts, JSON.parse(claims));
-  const checked = { at: Date.now(), isValid, voters, height, time };
-  if (checked.isValid) sessionStorage.setItem(key, JSON.stringify(checked));
-  return checked;
+  const text = await fetchText(proof);
+  const { facts, voters, height, time_ms: time } = await verify(text, ...trusted);
+  const proven = await readFacts(facts, JSON.parse(text).statement);
+  if (!matches(proven, JSON.parse(claims))) throw new Error(`${proof} does not match the page`);
+  return { voters, height, time };
 }
 
 async function check(seal) {
   verifier ??= loadVerifier();
   try {
-    const checked = await verifyProof(seal.dataset);
-    seal.dataset.state = checked.isValid ? "valid" : "invalid";
-    if (!checked.isValid) return;
-    seal.replaceChildren((await verifier).ring(checked.voters));
-    certificates.set(seal, checked);
+    let certificate;
+    for (const source of seal.parentElement.querySelectorAll("[data-proof]")) {
+      certificate = await verifySource(source.dataset);
+    }
+    seal.replaceChildren((await verifier).ring(certificate.voters));
+    certificates.set(seal, certificate);
+    seal.dataset.state = "valid";
   } catch (error) {
-    const { InvalidProof } = await verifier.catch(() => ({}));
-    seal.dataset.state = InvalidProof && error instanceof InvalidProof ? "invalid" : "unchecked";
+    seal.dataset.state = classifyError(error);
   }
+  showResult(seal);
+}
+
+function enqueue(seal) {
+  queue = queue.then(() => check(seal));
 }
 
 const inView = new IntersectionObserver((entries) => {
   for (const { isIntersecting, target } of entries) {
     if (!isIntersecting) continue;
     inView.unobserve(target);
-    queue = queue.then(() => check(target)).then(() => showResult(target));
+    enqueue(target);
   }
 });
 
-/** Shows a seal's result in its open popover, and in the section around it, if that asks for it. */
+/** Shows a seal's result in its open popover and its frame. A failure is also stated beside it. */
 function showResult(seal) {
+  const state = seal.dataset.state ?? "pending";
   if (openSeal === seal) showPopover(seal);
   for (const text of seal.closest("[data-verification]")?.querySelectorAll("[data-result]") ?? []) {
-    text.hidden = text.dataset.result !== (seal.dataset.state ?? "pending");
+    text.hidden = text.dataset.result !== state;
+  }
+  const copy = (id) => document.getElementById(id).content.cloneNode(true);
+  if (FAILURES.includes(state)) seal.after(copy("failure-tag"));
+  if (state === "invalid" && !document.getElementById("seal-failure")) {
+    document.querySelector("main").prepend(copy("failure-notice"));
   }
 }
 
@@ -84,7 +102,7 @@ function showPopover(seal) {
   popover.replaceChildren(...defaultContent.map((node) => node.cloneNode(true)));
   if (!seal.dataset.proof) return;
   const state = seal.dataset.state ?? "unchecked";
-  for (const name of ["valid", "invalid", "unchecked"]) part(name).hidden = name !== state;
+  for (const name of ["valid", "unchecked", ...FAILURES]) part(name).hidden = name !== state;
   part("download").href = seal.dataset.proof;
   part("download").hidden = false;
   const certificate = certificates.get(seal);
@@ -112,7 +130,8 @@ function showSigners({ voters, height, time }, ringSvg) {
 export function watch(root) {
   for (const seal of root.querySelectorAll("button.seal")) {
     seal.addEventListener("click", () => showPopover(seal));
-    if (seal.dataset.proof) inView.observe(seal);
+    if (seal.closest("[data-verification]")) enqueue(seal);
+    else if (seal.dataset.proof) inView.observe(seal);
     showResult(seal);
   }
 }

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
+from node.replication.storage.ledger_view import StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_follow_ups import COST_MAX, FollowUpFinder, ScanBudget
@@ -28,6 +29,7 @@ class ExchangeTimeline:
         end_ms: Time of the block with the consumer's acknowledgement or the provider's void.
         void_reason: Empty unless the receipt was voided.
         is_search_complete: Whether all records that could contain the outcome were scanned.
+        record: The record with the receipt.
     """
 
     summary: ExchangeSummary
@@ -36,6 +38,7 @@ class ExchangeTimeline:
     end_ms: int | None = None
     void_reason: str = ""
     is_search_complete: bool = True
+    record: StoredRecord | None = None
 
 
 async def _show_exchanges(ctx: PageContext) -> PageResponse:
@@ -104,6 +107,7 @@ def _build_timeline(
         end = follow_ups.void or follow_ups.acknowledgement
         return ExchangeTimeline(
             summary,
+            record=record,
             receipt_ms=record.header.created_ms,
             certified_ms=view.read_block_header(record.height).time_ms,
             end_ms=None if end is None else view.read_block_header(end.record.height).time_ms,

@@ -1,7 +1,6 @@
 """Reads a grant's history and its dataset's title for display."""
 
 from collections.abc import Iterator
-from itertools import chain
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
@@ -20,6 +19,7 @@ from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.cells import CellBuilder
 from node.web.console.i18n import Translator
 from node.web.console.page_context import PageContext
+from node.web.console.seals import SealedDescriber, Source, cite_record
 from node.web.console.tables import Table, is_download, time_cell
 from node.web.handlers.record_descriptions import RecordDescriber
 from node.web.handlers.schemas.sharing import RecordView
@@ -28,7 +28,7 @@ DOWNLOADED_MAX = 1_000
 """Maximum number of history entries in a download."""
 
 SEARCHED_MAX = 100
-"""Number of a grant's latest records that are searched for a request or a message."""
+"""Number of a grant's latest records that are searched for a message."""
 
 
 class HistoryEntry(NamedTuple):
@@ -37,6 +37,8 @@ class HistoryEntry(NamedTuple):
     record: RecordView
     comment: str
     terms: GrantRequest | PartialApproval | None
+    marked_summary: str
+    source: Source
 
 
 def describe_history(
@@ -44,8 +46,15 @@ def describe_history(
 ) -> list[HistoryEntry]:
     """Describe up to `count` of the latest actions on a grant, newest first."""
     describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
+    sealed = SealedDescriber(view, ctx.token, ctx.department.name, ctx.translator)
     return [
-        HistoryEntry(describer.serialize(record), get_comment(record), extract_terms(record.body))
+        HistoryEntry(
+            describer.serialize(record),
+            get_comment(record),
+            extract_terms(record.body),
+            sealed.mark_summary(record),
+            cite_record(record, about=grant.grant_id),
+        )
         for record in recent_history(view, grant, count)
     ]
 
@@ -62,17 +71,6 @@ def find_last_message(view: LedgerView, grant: Grant) -> StoredRecord | None:
             break
         if record.header.kind in ("grant.ask", "grant.answer"):
             return record
-    return None
-
-
-def find_requested_terms(
-    view: LedgerView, grant: Grant, record: StoredRecord
-) -> GrantRequest | None:
-    """Return the terms that a record requests, or else those last requested before it."""
-    history = recent_history(view, grant, SEARCHED_MAX)
-    for each in chain([record], (each for each in history if each.leaf_index < record.leaf_index)):
-        if isinstance(terms := extract_terms(each.body), GrantRequest):
-            return terms
     return None
 
 

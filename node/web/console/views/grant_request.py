@@ -31,6 +31,7 @@ from node.web.console.page_context import (
     PageResponse,
     WebPage,
 )
+from node.web.console.seals import cite_grant
 from node.web.console.views.exchange_list import list_latest_exchanges
 from node.web.console.views.grant_actions import list_actions, submit_action
 from node.web.console.views.grant_history import (
@@ -43,6 +44,7 @@ from node.web.console.views.partial_approval import (
     NARROWING_FIELDS,
     limit_fields,
 )
+from node.web.console.views.signed_terms import list_signed_grant_terms
 from node.web.handlers.catch_up import resolve_grant_id
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_grant_dataset
@@ -146,6 +148,8 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "grant": grant,
             "request": grant.latest_request,
             "allowed_terms": allowed_terms,
+            "signed_terms": list_signed_grant_terms(ctx.translator, grant),
+            "terms_source": cite_grant(grant_id.hex(), grant),
             "grant_status": get_grant_status(view, grant, now_ms),
             "statuses": STATUSES,
             "verdicts": VERDICTS,

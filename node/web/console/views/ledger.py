@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
@@ -12,13 +13,15 @@ from common.terms.proposals import list_action_rows
 from common.terms.rows import Row
 from contracts.exchanges import Item
 from contracts.governance import Propose
-from contracts.grants import Grant, GrantRequest, intersect_approval
+from contracts.grants import Grant, GrantRequest, get_grant, intersect_approval
 from contracts.state import grant_events_list
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.seals import SealedDescriber, Source, cite_record
 from node.web.console.views.consortium import DepartmentTitles
-from node.web.console.views.grant_history import find_requested_terms, get_comment
+from node.web.console.views.grant_history import extract_terms, get_comment
+from node.web.console.views.signed_terms import find_requests, list_signed_terms
 from node.web.handlers.consortium import action_to_json, get_consortium
 from node.web.handlers.grant_descriptions import list_grant_terms
 from node.web.handlers.id_resolution import resolve_id
@@ -26,7 +29,7 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
 from node.web.handlers.problems import Problem
 from node.web.handlers.record_descriptions import RecordDescriber
-from node.web.handlers.scope import get_visible_grant, get_visible_record
+from node.web.handlers.scope import get_visible_record
 
 PATH = "/console/ledger"
 
@@ -145,12 +148,19 @@ def _show_record(ctx: PageContext) -> PageResponse:
         exchanges.sort(key=lambda row: row.item.exchange_id.hex() != searched_id)
         # The list is empty unless this record created a grant.
         history = view.listed_records(grant_events_list(record.record_id)).latest(RECORDS_MAX)
+        requests = find_requests(view, record) if record.header.kind in TERMS_HEADINGS else []
+        terms, signed_terms = _list_terms(ctx, view, record, requests)
+        sealed = SealedDescriber(view, token, department.name, ctx.translator)
         return ctx.render(
             "ledger_record.html",
             record=serialized,
             content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
             comment=get_comment(record),
-            terms=_list_terms(ctx, view, record),
+            summary=sealed.mark_summary(record),
+            sources=_list_sources(record_id, record, requests),
+            terms=terms,
+            signed_terms=signed_terms,
+            has_terms=bool(terms) or record.header.kind in TERMS_HEADINGS,
             terms_heading=TERMS_HEADINGS.get(record.header.kind, N_("Details")),
             grants=list(filter(None, grants.values())),
             exchanges=exchanges[:ITEMS_MAX],
@@ -160,26 +170,51 @@ def _show_record(ctx: PageContext) -> PageResponse:
         )
 
 
-def _list_terms(ctx: PageContext, view: LedgerView, record: StoredRecord) -> list[Row]:
-    """Describe what a record requests, approves or proposes, as it was signed."""
+def _list_sources(
+    record_id: str, record: StoredRecord, requests: Sequence[StoredRecord]
+) -> list[Source]:
+    """Cite the record that was asked for, and the requests from which its terms come."""
+    path, claims = cite_record(record)
+    others = [cite_record(each, about=record.grant_ids[0]) for each in requests if each != record]
+    return [Source(path, claims | {"record_id": record_id}), *others]
+
+
+def _list_terms(
+    ctx: PageContext, view: LedgerView, record: StoredRecord, requests: Sequence[StoredRecord]
+) -> tuple[list[Row], list[Row]]:
+    """Describe what a record requests, approves or proposes, with and without the node's state."""
     if isinstance(record.body, Propose):
         action = action_to_json(record.body.action)
         titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
-        summary = Row(ctx._("Proposal"), titles.describe_action(action))
-        return [summary, *list_action_rows(ctx.translator, action, None)]
-    if record.header.kind not in TERMS_HEADINGS:
-        return []
-    grant = get_visible_grant(ctx.department, ctx.token, record.grant_ids[0].hex())
-    requested = find_requested_terms(view, grant, record)
+        names = DepartmentTitles((), ctx.translator)
+        label, rows = ctx._("Proposal"), list_action_rows(ctx.translator, action, None)
+        return (
+            [Row(label, titles.describe_action(action)), *rows],
+            [Row(label, names.describe_action(action)), *rows],
+        )
+    requested = extract_terms(requests[-1].body) if requests else None
+    if not isinstance(requested, GrantRequest):
+        return [], []
     part = getattr(record.body, "part", None)
-    terms = intersect_approval(requested, part) if requested and part else requested
+    terms = intersect_approval(requested, part) if part else requested
     if not isinstance(terms, GrantRequest):
-        return []
+        return [], []
+    signed = list_signed_terms(
+        ctx.translator,
+        terms,
+        consumer=requests[-1].header.department,
+        situation=getattr(requests[-1].body, "situation", ""),
+        requested=requested,
+    )
+    grant = get_grant(view, record.grant_ids[0])
+    if grant is None or grant.request.dataset_name != terms.dataset_name:
+        return signed, signed  # the store was edited, and the seal shows whether these terms were
     as_signed = replace(grant, request=terms, original_request=requested, deferral=None)
     time_ms = ctx.department.node.ledger_clock.now_ms()
-    return list_grant_terms(
+    rows = list_grant_terms(
         view, ctx.translator, as_signed, terms, time_ms=time_ms, is_pending=False
     )
+    return rows, signed
 
 
 def _list_exchanges(

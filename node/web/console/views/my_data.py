@@ -12,6 +12,7 @@ from contracts.grants import Emergency, get_grant
 from node.errors import LocalizedText
 from node.web.console.field_labels import get_short_label, list_meanings, load_description
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
+from node.web.console.seals import claim_access
 from node.web.console.subject_sessions import (
     HOME,
     StoredPeriod,
@@ -43,6 +44,11 @@ class AccessRow(NamedTuple):
     access: AccessLogEntry
     fields: list[str]
     emergency: Emergency | None
+
+    @property
+    def claim(self) -> list[object]:
+        """What the browser compares with the proof."""
+        return claim_access(self.access, is_emergency=self.emergency is not None)
 
 
 class NoticeRow(NamedTuple):
@@ -105,9 +111,7 @@ def _render_access_log(
         disputed=[item for item in access_log.providers if item.index and item.index.disputed_by],
         has_more=access_log.has_more,
         own_views=[views_by_day[day] for day in sorted(views_by_day, reverse=True)],
-        own_view_receipts=" ".join(
-            entry.record_id[:16] for item in own_views for entry in item.receipts
-        ),
+        own_view_claims=list(map(claim_access, own_views)),
         from_ms=access_log.from_ms,
         holds=access_log.holds,
         cutoff_ms=access_log.cutoff_ms,
