@@ -56,7 +56,8 @@ async def request_and_approve_in_console(harness: Harness) -> str:
     await harness.provider.node.read_barrier(timeout_s=5.0)
     async with console_session(harness.provider, "steward") as visit:
         page = (await visit(path)).text
-        assert "<dt>Operations</dt><dd>Find a person (find), Get a person (get)</dd>" in page
+        assert '<dd><span class="unverified">Find a person (find), Get a person (get)<' in page
+        assert "On the ledger: find, get<" in page
         assert 'name="where"' not in page and 'name="subjects_max"' not in page
         assert "receives whatever these operations return" in page
         assert "1 other operation is withheld." in page
