@@ -235,7 +235,7 @@ def dataset_propose(
     SOURCE is a file or a configured source's dataset. For a file on the node's machine, the command
     suggests its settings, shows sample rows and adds the source to node.toml. With a token, it also
     makes the node reload its sources. To publish the file as well, use `concordat dataset add`
-    instead.
+    instead. For a file, root acts as the node's user, who must be able to create the -o file.
 
     \b
     concordat dataset propose residents.csv -o residents.json
@@ -282,12 +282,18 @@ def _propose_file(
     yes: bool,
     settings: dict[str, Any],
 ) -> dict[str, Any]:
-    from cli.file_source import choose_name, load_node_config, plan_source  # imports DuckDB
+    from cli import file_source  # imports DuckDB
 
     prompter = Prompter(yes or not output.is_table)
-    config = load_node_config(config_path, client)
-    given = settings | {"dataset": choose_name(file.stem, name, prompter)}
-    plan = plan_source(file, config, given, prompter, show=output.is_table)
+    if offer_path is None:
+        config_path, file = file_source.become_owner_of_source(config_path, file)
+    else:
+        config_path, file, offer_path = file_source.become_owner_of_source(
+            config_path, file, offer_path
+        )
+    config = file_source.load_node_config(config_path, client)
+    given = settings | {"dataset": file_source.choose_name(file.stem, name, prompter)}
+    plan = file_source.plan_source(file, config, given, prompter, show=output.is_table)
     fields = {field["name"]: field for field in plan.draft.offer["fields"]}
     for key, message in plan.find_errors(
         [SourceField(k, f["type"]) for k, f in fields.items()]

@@ -1,6 +1,7 @@
 """`concordat dataset add-service`: publish a service from its OpenAPI or WSDL file."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -62,8 +63,8 @@ def dataset_add_service(
 ) -> None:
     """Publish a REST or SOAP service.
 
-    FILE is its description in OpenAPI, Swagger or WSDL. Run it on the node's machine, as a user who
-    may edit node.toml, with a steward's token. It lists the operations, whether they read or write,
+    FILE is its description in OpenAPI, Swagger or WSDL. Run it on the node's machine, as root or
+    the node's user, with a steward's token. It lists the operations, whether they read or write,
     and where persons appear, and lets you correct that. Then it adds the source to node.toml,
     reloads the node's sources and publishes the service. The file must stay where it is, because
     the node serves it.
@@ -105,7 +106,11 @@ def dataset_add_service(
         output.result({"review": path}, lambda: service_source.print_reviews(proposal, reviews))
         output.note(f"next: edit {path}, then pass it with --review instead of --save-review")
         return
-    config = file_source.load_node_config(options["config_path"], client)
+    config_path = options["config_path"]
+    if bundle.file is not None:
+        config_path, served = file_source.become_owner_of_source(config_path, bundle.file)
+        bundle = replace(bundle, file=served)
+    config = file_source.load_node_config(config_path, client)
     with output.previewing():
         offer = service_source.confirm_reviews(proposal, reviews, prompter)
     # A name that comes from a title must not replace the service of another server.

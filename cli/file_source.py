@@ -1,5 +1,6 @@
 """Prompts for the settings of a file source, and writes sources to the node's node.toml."""
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -13,9 +14,8 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
-from common.files import copy_owner
 from contracts.catalogue import Query, SourceField
-from node.config import Config, default_config_path, load_config
+from node.config import Config, default_config_path
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
 from node.gateway.drafting.datasets import DatasetDraft, infer_draft
@@ -23,6 +23,7 @@ from node.gateway.drafting.file_settings import suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.gateway.sources.base import SAMPLE_BYTES, Source, SourceDataError, SourceUnavailable
+from node.ownership import become_owner, check_can_create, load_config_as_owner
 from node.system.files import write_atomically
 
 PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
@@ -30,6 +31,10 @@ PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
 
 RELOAD_PATH = "/v1/sources/reload"
 
+_FILE_LOCATION_REMEDY = (
+    "Keep the file where the node's user can read it, such as in {directory}. The service cannot "
+    "see /root or /tmp."
+)
 _UNREADABLE = "Correct the source, or specify its settings. Each has an option; see --help."
 
 
@@ -49,13 +54,13 @@ def command_errors(remedy: str = _UNREADABLE) -> Iterator[None]:
 
 
 def load_node_config(path: Path | None, client: Client | None) -> Config:
-    """Load the configuration, and check that it belongs to the department that the client acts for.
+    """Become the node's owner, load its configuration, and check that the client acts for it.
 
     Raises:
         CommandError: It is invalid, or belongs to another department.
     """
     with command_errors():
-        config = load_config(path or default_config_path())
+        config = load_config_as_owner(path or default_config_path())
     department = config.node.department
     if client is not None and (other := client.get("/v1/status")["department"]) != department:
         raise CommandError(
@@ -63,6 +68,26 @@ def load_node_config(path: Path | None, client: Client | None) -> Config:
             "Correct --config, --url or --token.",
         )
     return config
+
+
+def become_owner_of_source(config_path: Path | None, file: Path, *outputs: Path) -> list[Path]:
+    """Call `become_owner` with these paths, and return its result.
+
+    Raises:
+        CommandError: The node's user cannot read the source's file, or create an output file.
+    """
+    with command_errors():
+        config_path, file, *targets = become_owner(
+            config_path or default_config_path(), file, *outputs
+        )
+        for target in targets:
+            check_can_create(target)
+    if not os.access(file, os.R_OK):
+        raise CommandError(
+            f"the node cannot read {file}: Permission denied",
+            _FILE_LOCATION_REMEDY.format(directory=config_path.absolute().parent),
+        )
+    return [config_path, file, *targets]
 
 
 def choose_name(title: str, name: str | None, prompter: Prompter) -> str:
@@ -144,7 +169,6 @@ class TableSourcePlan(SourcePlan):
             with command_errors():
                 if is_new:
                     write_atomically(path, self.password, mode=0o600)
-                    copy_owner(path, like=self.config.base / self.config.node.data)
                 elif self.password and path.read_bytes().strip() != self.password:
                     raise CommandError(f"{path} has another password", "Remove it, or pass --name.")
             with SourcePlan.install(self, client):
@@ -173,12 +197,9 @@ class TableSourcePlan(SourcePlan):
         except CommandError as error:
             if error.code not in ("source-not-configured", "source-failed"):
                 raise
-            remedy = "The node connects as its own user, without your ~/.pgpass or environment."
+            remedy = "The node connects without your environment variables."
             if self.source.local_file is not None:
-                remedy = (
-                    "Keep the file where the node's user can read it, such as in "
-                    f"{self.config.base}. The service cannot see /root or /tmp."
-                )
+                remedy = _FILE_LOCATION_REMEDY.format(directory=self.config.base)
             raise CommandError(
                 f"the node cannot read the source: {error.message}",
                 f"{remedy} Also check that the node at {client.url} runs with {self.config.file}.",

@@ -20,7 +20,7 @@ def replace_file(path: Path, content: bytes) -> None:
 
 @contextmanager
 def open_replacement(
-    path: Path, *, mode: int = 0o666, keep_owner: bool = False, fsync_parent: bool = True
+    path: Path, *, mode: int = 0o666, fsync_parent: bool = True
 ) -> Iterator[BinaryIO]:
     """Yield a temporary file that is fsynced and atomically replaces `path` on a clean exit.
 
@@ -28,8 +28,6 @@ def open_replacement(
 
     Args:
         mode: Permissions of the new file. The umask applies.
-        keep_owner: When run as root, give the file the owner of the file that it replaces, or else
-            of its directory.
         fsync_parent: Make the replacement durable, which needs permission to read the directory.
     """
     temporary = path.with_name(_temporary_prefix(path) + secrets.token_hex(_RANDOM_DIGITS // 2))
@@ -41,8 +39,6 @@ def open_replacement(
         with os.fdopen(descriptor, "wb") as file:
             yield file
             file.flush()
-            if keep_owner:
-                copy_owner(temporary, like=path if path.exists() else path.parent)
             os.fsync(descriptor)
         temporary.replace(path)
         if fsync_parent:
@@ -62,16 +58,6 @@ def _temporary_prefix(path: Path) -> str:
     while len(os.fsencode(f".{name}.")) + _RANDOM_DIGITS > _NAME_BYTES_MAX:
         name = name[:-1]
     return f".{name}."
-
-
-def copy_owner(path: Path, *, like: Path) -> None:
-    """When run as root, give `path` the owner of `like`. Raises `OSError`.
-
-    Symbolic links are not followed, so a planted link cannot change its target's owner.
-    """
-    if os.geteuid() == 0:
-        status = like.stat()
-        os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
 
 
 def fsync_directory(directory: Path) -> None:

@@ -6,7 +6,7 @@
     web/           the HTTP API and the pages
     admin/         the server process and the operator's commands
 
-All parts share `config`, `roles`, `errors`, `alarms`, `system/` and `outbound/`.
+All parts share `config`, `ownership`, `roles`, `errors`, `alarms`, `system/` and `outbound/`.
 
 Start with `node.admin.server.wiring`, which assembles a node. `docs/internals/architecture.md`
 lists the files of each feature.

@@ -156,3 +156,18 @@ def _isolate_audit_state(
 def _isolate_contexts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Start each test logged out."""
     monkeypatch.setenv("CONCORDAT_CONFIG_DIR", f"{_CONFIG_DIRECTORY.name}/{uuid.uuid4().hex}")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _stay_root() -> Generator[None]:
+    """Fail a test whose command would turn this process, and all later tests, into another user."""
+    pid, set_groups = os.getpid(), os.setgroups
+
+    def set_groups_in_child(groups: list[int]) -> None:
+        if os.getpid() == pid:
+            pytest.fail("this command becomes the node's user: run it with `invoke_in_child`")
+        set_groups(groups)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "setgroups", set_groups_in_child)
+        yield

@@ -15,7 +15,7 @@ import click
 
 from audit.proofs.invitation import Invitation
 from cli.client import connect, node_options
-from cli.consortium.offline_signer import LocalRecordKey
+from cli.consortium.offline_signer import LocalRecordKey, become_key_owner
 from cli.files import open_output_file
 from cli.output import (
     CommandError,
@@ -158,7 +158,8 @@ def _print_assembled(output_path: Path, file: GenesisFile) -> None:
     "--output",
     "output_path",
     type=FilePath,
-    help="Default: DEPARTMENT.genesis.json next to it.",
+    help="Default: DEPARTMENT.genesis.json next to it or, if the keys' owner cannot write there, "
+    "next to the key directory.",
 )
 @format_option
 def sign(
@@ -198,6 +199,8 @@ def sign(
     output.note(describe_resident_number(file.genesis))
     _confirm_fingerprint(file, fingerprint)
     output.note(describe_fault_tolerance(len(file.genesis.voters), file.genesis.byzantine_voters))
+    default_path = genesis_path.with_name(f"{department}.genesis.json")
+    keys, output_path = become_key_owner(keys, output_path, default_path)
     signer = LocalRecordKey(keys)
     if file.predecessor is None:
         _check_own_entry(file, keys.resolve().with_name(f"{department}.enrolment.json"))
@@ -207,7 +210,6 @@ def sign(
         raise CommandError(str(error), "Is this the department's own key directory?") from None
     if file.predecessor is not None:
         signed = _store_successor(keys.resolve().with_name(f"{department}.successor.json"), signed)
-    output_path = output_path or genesis_path.with_name(f"{department}.genesis.json")
     merged = _write_signed(output_path, [file, signed])
     message = (
         f"{output_path}: signed by {department}; missing: {_describe_missing_signatures(merged)}"

@@ -4,6 +4,7 @@ This is how a department without a node votes. Its host holds a different key, w
 ballots.
 """
 
+import os
 import secrets
 import time
 from collections.abc import Iterator, Mapping
@@ -53,6 +54,9 @@ def sign_record(
     Raises:
         CommandError: The key belongs to no department, or the request is invalid.
     """
+    from node.ownership import become_owner  # slow to import
+
+    [keys] = become_owner(keys)
     signer = LocalRecordKey(keys)
     consortium = client.get("/v1/consortium")
     public_key = signer.public_key.hex()
@@ -115,6 +119,17 @@ def _request_to_record(path: str, body: Mapping[str, Any]) -> tuple[str, Format]
     except (LedgerError, KeyError, ValueError) as error:
         raise CommandError(f"cannot sign the request: {error}", "Correct the input.") from None
     raise AssertionError(f"{path} has no record that can be signed locally")
+
+
+def become_key_owner(keys: Path, output: Path | None, default: Path) -> tuple[Path, Path]:
+    """Become the owner of the keys, and return their directory and the path of the signed file."""
+    from node.ownership import become_owner, check_can_create  # slow to import
+
+    keys, path = become_owner(keys, output or default)
+    if output is None and not os.access(path.parent, os.W_OK | os.X_OK):
+        path = keys.resolve().with_name(default.name)
+    check_can_create(path)
+    return keys, path
 
 
 class LocalRecordKey:

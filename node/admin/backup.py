@@ -39,7 +39,6 @@ from typing import IO, Annotated, BinaryIO, cast
 import msgspec
 from msgspec import Meta
 
-from common.files import copy_owner
 from common.leveldb_files import delete_unreferenced_tables, read_live_files
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolmentFile, GenesisFile
@@ -423,9 +422,6 @@ def _verify_vault(vault: Path, identity: Identity, now_ms: int, *, is_copy: bool
             opened.restore_state.record_gap(now_ms)
     finally:
         opened.close()
-        if not is_copy:  # a copy links to the node's own tables, whose owner must not change
-            for path in vault.rglob("*"):
-                copy_owner(path, like=vault)
 
 
 # Reading.
@@ -619,7 +615,7 @@ def restore(
             del files[path]
     new_paths = [*files, keys, spool / "vault", config.path(config.node.data)]
     _check_destinations(new_paths, directory, outside=outside)
-    with _creating_paths(new_paths, directory):
+    with _creating_paths(new_paths):
         _extract_vault(authenticated, spool)
         for path, content in files.items():
             if path != config.file:
@@ -719,7 +715,7 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
             )
         _check_destinations([vault], spool, outside=False)
     missing = [path for path in (vault, secret, keys / BACKUP_KEY_FILE) if not path.exists()]
-    with _creating_paths(missing, keys if keys.exists() else config.base):
+    with _creating_paths(missing):
         if not vault.exists():
             _extract_vault(authenticated, spool)
         _verify_vault(vault, identity, system_time_ms())
@@ -732,23 +728,12 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
 
 
 @contextmanager
-def _creating_paths(paths: Iterable[Path], directory: Path) -> Iterator[None]:
-    """Remove `paths` if the block that creates them fails, and set their owner if it succeeds.
-
-    When run as root, the paths and their new parent directories get the owner of `directory`, even
-    if they are outside it.
-    """
+def _creating_paths(paths: Iterable[Path]) -> Iterator[None]:
+    """Remove `paths` and their new parent directories if the block that creates them fails."""
     with ExitStack() as undo:
-        roots = {_topmost_missing(path) for path in paths}
-        for path in roots:
+        for path in {_topmost_missing(path) for path in paths}:
             undo.callback(_remove, path)
         yield
-        try:
-            for root in filter(Path.exists, roots):
-                for path in (root, *root.rglob("*")):
-                    copy_owner(path, like=directory)
-        except OSError as error:
-            raise unavailable(error) from None
         undo.pop_all()
 
 

@@ -1,7 +1,4 @@
-"""File helpers: atomic writes, ownership, secrets, and remedies for I/O errors.
-
-A node runs as its own user, but its admin commands often run as root. A file written by root is
-therefore given the owner of the file that it replaces, or else of its directory.
+"""File helpers: atomic writes, secrets, and remedies for I/O errors.
 
 Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 """
@@ -9,13 +6,12 @@ Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 import contextlib
 import errno
 import os
-import pwd
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from common.files import copy_owner, find_temporary_files, fsync_directory, open_replacement
+from common.files import find_temporary_files, fsync_directory, open_replacement
 from common.permissions import is_private
 from node.errors import ConfigInvalid, NodeError, Unavailable
 
@@ -30,11 +26,11 @@ FREE_BYTES_MIN = 512 * 1024 * 1024
 
 _DISK_FULL_REMEDY = "Free disk space (check `df -h`, and `df -i` for inodes), then try again."
 _PERMISSION_REMEDY = (
-    "Run this as root or as the node's user. If you did, make that user the file's owner with "
-    "`chown`, and give it access to all parent directories."
+    "Run this as root or as the node's user. If you did, note that root acts as that user: make it "
+    "the file's owner with `chown`, and give it access to all parent directories."
 )
 INVOKING_UID = os.geteuid()
-"""The user who started this process. Its terminal and environment outlast `drop_privileges`."""
+"""The user who started this process. Its terminal and environment outlast `become_owner`."""
 
 _REMEDIES = {
     errno.ENOSPC: _DISK_FULL_REMEDY,
@@ -103,30 +99,6 @@ def check_writable(path: Path) -> None:
         raise OSError(number, os.strerror(number), str(path))
 
 
-def drop_privileges(config_path: Path) -> None:
-    """When run as root, become the owner of a node's directory for good, with its groups.
-
-    If `config_path` is a link, the owner of the link's directory comes first: it chose the target.
-
-    Raises:
-        OSError: The directory cannot be entered.
-    """
-    directories = (config_path.parent, config_path.resolve().parent)
-    owned = [each for each in directories if each.exists() and each.stat().st_uid != 0]
-    if os.geteuid() != 0 or not owned:
-        return
-    directory, status = owned[0], owned[0].stat()
-    group, groups, home = status.st_gid, [], str(directory)
-    with contextlib.suppress(KeyError):  # in a container, the user may have no name
-        user = pwd.getpwuid(status.st_uid)
-        group, groups, home = user.pw_gid, os.getgrouplist(user.pw_name, user.pw_gid), user.pw_dir
-    os.environ["HOME"] = home  # database drivers read certificates from there
-    os.chdir(directory)
-    os.setgroups(groups)
-    os.setgid(group)
-    os.setuid(status.st_uid)
-
-
 def read_secret(name: str, value: str, base: Path) -> str:
     """Read the password, token or PIN that a setting refers to, without surrounding whitespace.
 
@@ -174,7 +146,7 @@ def atomic_writer(path: Path, *, mode: int = 0o644) -> Iterator[BinaryIO]:
     context is also converted to `Unavailable`.
     """
     try:
-        with open_replacement(path, mode=mode, keep_owner=True) as file:
+        with open_replacement(path, mode=mode) as file:
             yield file
     except OSError as error:
         raise unavailable(error, path) from None
@@ -193,15 +165,11 @@ def remove_temporary_files(path: Path) -> None:
 
 
 def make_directory(path: Path) -> None:
-    """Durably create a directory and its missing parents, unless it exists.
-
-    When run as root, each new directory gets the owner of its parent.
-    """
+    """Durably create a directory and its missing parents, unless it exists."""
     try:
         if not path.is_dir():
             make_directory(path.parent)
             path.mkdir(exist_ok=True)
-            copy_owner(path, like=path.parent)
             fsync_directory(path.parent)
     except OSError as error:
         raise unavailable(error, path) from None

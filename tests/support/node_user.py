@@ -1,12 +1,62 @@
 """An unprivileged user for a node, because file permissions do not apply to root."""
 
+import multiprocessing
 import os
-from collections.abc import Iterator
+import warnings
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import chdir, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple, TypeVar, cast
+
+import click
+from click.testing import CliRunner
 
 NODE_USER = 65534
+
+Value = TypeVar("Value")
+
+
+class CommandResult(NamedTuple):
+    exit_code: int
+    output: str
+
+
+def call_in_child(function: Callable[[], Value]) -> Value:
+    """Call a function in a fork of this process, which it may turn into another user for good."""
+    context = multiprocessing.get_context("fork")
+    receiver, sender = context.Pipe(duplex=False)
+
+    def call() -> None:
+        try:
+            sender.send(function())
+        except Exception as error:  # noqa: BLE001 - the parent raises it
+            sender.send(error)
+
+    child = context.Process(target=call)
+    with sender, warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        child.start()  # warns if earlier tests have left idle threads
+    try:
+        with receiver:
+            result = receiver.recv()
+    finally:
+        child.kill()
+        child.join()
+    if isinstance(result, Exception):
+        raise result
+    return cast("Value", result)
+
+
+def invoke_in_child(
+    program: click.Command, arguments: Sequence[str], typed: str = ""
+) -> CommandResult:
+    """Run a command that may become a node's user."""
+
+    def invoke() -> CommandResult:
+        done = CliRunner().invoke(program, arguments, typed, catch_exceptions=False)
+        return CommandResult(done.exit_code, done.output)
+
+    return call_in_child(invoke)
 
 
 @contextmanager

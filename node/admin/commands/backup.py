@@ -15,7 +15,8 @@ from node.admin.commands.prompts import (
     read_recovery_key,
 )
 from node.admin.output import report
-from node.config import Config, load_config
+from node.config import Config
+from node.ownership import become_owner, check_can_create, load_config_as_owner
 from node.replication.credentials.identity import enrolment_path, load_genesis
 
 if TYPE_CHECKING:
@@ -33,11 +34,11 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
     It is encrypted for the recovery key, and authenticated. It contains the configuration, tokens,
     source credentials, the vault and the vault's secret. It contains neither signing keys nor the
     ledger, which every member has. The node may keep running. An existing backup is replaced
-    atomically.
+    atomically. The node's user must be able to write to FILE's directory, even if root runs this.
 
     \b
-    concordat-node backup /mnt/backups/housing.backup
-    concordat-node backup --verify /mnt/backups/housing.backup
+    concordat-node backup /var/backups/concordat/housing.backup
+    concordat-node backup --verify /var/backups/concordat/housing.backup
     """
     from node.admin.backup import create_backup, read_backup
 
@@ -46,6 +47,8 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
         with file.open("rb") as stream:
             contents = read_backup(stream, key)
     else:
+        config_path, file = become_owner(config_path, file)
+        check_can_create(file)
         contents = create_backup(config_path, file)
     report(backup=file, department=contents.department, created_ms=contents.created_ms)
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
@@ -67,7 +70,7 @@ def backup_key(config_path: Path) -> None:
     `age-keygen`, which is then needed to verify and restore the backups. That key is not stored.
     `init` has already done this for the recovery key that it showed.
     """
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     key = BackupKey.derive(read_recovery_key())
     key.save(config.path(config.node.keys))
     report(
@@ -97,6 +100,7 @@ def restore(
 
     key = read_recovery_key()
     with file.open("rb") as stream:
+        [directory] = become_owner(directory)
         result = restore_node(
             stream, key, directory, rpc_address=rpc_address, outside=outside, pkcs11=pkcs11
         )
@@ -142,9 +146,9 @@ def restore_vault(config_path: Path, file: Path) -> None:
     from node.admin.backup import restore_vault as restore_only_vault
 
     key = read_recovery_key()
-    config = load_config(config_path)
-    has_vault = (config.path(config.node.spool) / "vault" / "CURRENT").exists()
     with file.open("rb") as stream:
+        config = load_config_as_owner(config_path)
+        has_vault = (config.path(config.node.spool) / "vault" / "CURRENT").exists()
         contents = restore_only_vault(stream, key, config)
     report(vault_kept=has_vault)
     if has_vault:

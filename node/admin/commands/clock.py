@@ -8,8 +8,8 @@ from contracts.calendars import DAY_MS
 from ledger.timestamps import format_time
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import report
-from node.config import load_config
 from node.errors import ConfigInvalid
+from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import is_hosted
 from node.replication.runtime.clock_guard import read_saved_clock
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
@@ -35,7 +35,7 @@ def confirm_time(config_path: Path, yes: bool) -> None:
     \b
     concordat-node confirm-time
     """
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     if is_hosted(config):
         raise ConfigInvalid(
             f"{config.node.department} is a hosted department and uses its host's clock",

@@ -8,7 +8,7 @@ import click
 
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import report
-from node.system.files import drop_privileges
+from node.ownership import become_owner
 
 
 @click.command()
@@ -45,9 +45,8 @@ def _run_checks_and_exit(config_path: Path, *, probe_all: bool) -> None:
     from node.admin.doctor.output import format_checks
     from node.web.health.checks import is_healthy
 
-    config_path = config_path.absolute()
-    drop_privileges(config_path)
-    checks = run_checks(config_path, probe_all=probe_all)
+    [config_path] = become_owner(config_path)
+    checks = run_checks(config_path.absolute(), probe_all=probe_all)
     healthy = is_healthy(checks)
     text = format_checks(checks, width=get_width())
     report(text, healthy=healthy, checks=[asdict(check) for check in checks])

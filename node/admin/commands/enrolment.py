@@ -22,8 +22,8 @@ from node.admin.commands.prompts import print_admission_steps, print_recovery_ke
 from node.admin.init import enrol_without_node, init_hosted_department, init_node
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
-from node.config import load_config
 from node.errors import ConfigInvalid
+from node.ownership import become_owner, load_config_as_owner
 from node.replication.credentials.identity import (
     build_record_key_fields,
     enrolment_path,
@@ -31,7 +31,6 @@ from node.replication.credentials.identity import (
     load_signer,
 )
 from node.replication.credentials.pkcs11 import select_token
-from node.system.files import drop_privileges
 from node.web.tls_certificate import create_tls_context
 
 
@@ -127,8 +126,8 @@ def init(
         --rpc-address fisheries.example:7400
     """
     genesis, invitation = _read_invitation(invitation_path) if invitation_path else (None, None)
+    [directory] = become_owner(directory)
     directory = directory.resolve()
-    drop_privileges(directory / "node.toml")
     recovery = RecoveryKey.generate()
     enrolment = init_node(
         directory,
@@ -160,7 +159,7 @@ def init(
     elif any(entry.department == department for entry in genesis.genesis.departments):
         from node.admin.replace_identity import admission_proposal
 
-        config, view = load_config(directory / "node.toml"), genesis_state(genesis.genesis)
+        config, view = load_config_as_owner(directory / "node.toml"), genesis_state(genesis.genesis)
         proposal = admission_proposal(config, view, None)
         print_admission_steps(proposal, path)
         if proposal.startswith("replace-node"):
@@ -205,6 +204,7 @@ def enrol(
         --department transport --title "Transport Bureau"
     """
     genesis, invitation = _read_invitation(invitation_path)
+    [directory] = become_owner(directory)
     recovery = read_recovery_key() if recover else RecoveryKey.generate()
     enrolment = enrol_without_node(
         directory,
@@ -258,8 +258,9 @@ def host(enrolment: Path, directory: Path, config_path: Path) -> None:
     concordat-node host transport.enrolment.json \\
         /var/lib/concordat/hosted/transport
     """
-    config = load_config(config_path)
     hosted = parse_enrolment_file(enrolment.read_bytes())
+    config_path, directory = become_owner(config_path, directory)
+    config = load_config_as_owner(config_path)
     key_file = init_hosted_department(directory, hosted, host=config)
     name = hosted.enrolment.department.department
     report(f"directory:   {directory}", directory=directory, record_key_file=key_file)

@@ -30,11 +30,12 @@ from node.admin.commands.tokens import TOKEN_DAYS
 from node.admin.init import check_host_port, check_names, init_node, load_founder_enrolment
 from node.admin.output import is_json, report
 from node.admin.recovery_key import RecoveryKey
-from node.config import Config, load_config
+from node.config import Config
 from node.errors import Unavailable
+from node.ownership import become_owner, load_config_as_owner
 from node.replication.credentials.identity import load_genesis
 from node.replication.credentials.pkcs11 import select_token
-from node.system.files import drop_privileges, make_directory
+from node.system.files import make_directory
 from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
 
@@ -105,7 +106,7 @@ def found(
             "The coordinator passes --consortium, a --founder for each other department, and any "
             "--resident-number, --voter or --set. Every other founder passes --coordinator instead."
         )
-    config, enrolment = _prepare_node(directory.resolve(), **node)
+    config, enrolment = _prepare_node(directory, **node)
 
     def assemble(departments: Sequence[EnrolledDepartment]) -> GenesisFile:
         assemble_at = partial(
@@ -132,9 +133,10 @@ def _prepare_node(
     directory: Path, *, pkcs11: str | None, **options: Any
 ) -> tuple[Config, EnrolmentFile]:
     """Become the node's user, and create the node unless an earlier run has done so."""
+    _, directory = become_owner(directory / "node.toml", directory)
+    directory = directory.resolve()
     path = directory / "node.toml"
     make_directory(directory)
-    drop_privileges(path)
     token = select_token(pkcs11)
     if path.exists():
         enrolment = load_founder_enrolment(directory, token=token, **options)
@@ -149,7 +151,7 @@ def _prepare_node(
             resume=True,
             **options,
         )
-    return load_config(path), enrolment
+    return load_config_as_owner(path), enrolment
 
 
 def _show_recovery_key(recovery: RecoveryKey) -> None:

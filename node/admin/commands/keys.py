@@ -13,8 +13,9 @@ from node.admin.commands.options import config_option, handle_errors, pkcs11_opt
 from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
 from node.admin.output import report
-from node.config import Config, load_config, load_hosted_config
+from node.config import Config, load_hosted_config
 from node.errors import ConfigInvalid, StoreInUse
+from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import (
     activate_record_key,
     find_pkcs11_token,
@@ -37,7 +38,7 @@ def public_keys(config_path: Path) -> None:
     """
     from common.terminal import format_labelled, get_width
 
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     identity = load_identity(config.path(config.node.keys))
     keys = list(key_fingerprints(identity).items())
     keys += [("in a token", str(signer.uri)) for signer in identity.token_signers]
@@ -84,7 +85,7 @@ def record_key_new(
     \b
     concordat-node record-key new --holder "the registry"
     """
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     key_config = _select_config(config, hosted_department)
     name = key_config.node.department
     if is_hosted(config) or (hosted_department is not None and recover):
@@ -129,7 +130,7 @@ def record_key_use(config_path: Path, hosted_department: str | None) -> None:
     Stop the node first, because the command reads its store. Nothing changes unless the next key
     has already been added to the ledger in that store.
     """
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     key_config = _select_config(config, hosted_department)
     is_valid = partial(_is_valid_record_key, config, key_config.node.department)
     old_key, new_key = activate_record_key(

@@ -6,8 +6,8 @@ import click
 
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import report
-from node.config import load_config
 from node.errors import NodeError
+from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import load_identity
 
 
@@ -23,7 +23,7 @@ def resolve_pseudonym(pseudonym: str, config_path: Path) -> None:
     """
     from node.web.console.pseudonyms import Pseudonyms
 
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     pseudonyms = Pseudonyms(
         config.path(config.node.spool), load_identity(config.path(config.node.keys))
     )

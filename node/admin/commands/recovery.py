@@ -1,5 +1,6 @@
 """`replace-identity` and `recover-ledger`: recover from lost keys or a lost quorum."""
 
+import os
 from collections import Counter
 from pathlib import Path
 
@@ -19,8 +20,9 @@ from node.admin.commands.prompts import (
 )
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
-from node.config import Config, load_config
+from node.config import Config
 from node.errors import ConfigInvalid
+from node.ownership import become_owner, load_config_as_owner
 from node.replication.credentials.identity import enrolment_path
 
 
@@ -50,7 +52,7 @@ def replace_identity(
     """
     from node.admin import replace_identity
 
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     recovery = RecoveryKey.generate() if new_recovery_key else None
     result = replace_identity.replace_identity(
         config, rpc_address=rpc_address, force=force, recovery=recovery, pkcs11=pkcs11
@@ -107,10 +109,15 @@ def recover_ledger(
     """
     from node.admin import disaster_recovery
 
-    if files:
-        file = disaster_recovery.merge_genesis_files(files)
+    file = disaster_recovery.merge_genesis_files(files) if files else None
+    if recover and file is not None:
+        become_owner(Path.cwd())  # there is no node, and the signed file is written here
     else:
-        file = disaster_recovery.draft_genesis(load_config(config_path), suspended=suspended)
+        config_path, source, token = _become_owner_with_source(config_path, source, token)
+    if file is None:
+        file = disaster_recovery.draft_genesis(
+            load_config_as_owner(config_path), suspended=suspended
+        )
         fingerprint = file.fingerprint
     predecessor = file.genesis.continues
     assert predecessor is not None, "both branches yield a successor genesis"
@@ -123,7 +130,7 @@ def recover_ledger(
             name, file = disaster_recovery.sign_with_recovery_key(file, read_recovery_key())
             path = Path(f"{name}.successor.json")
         else:
-            config = load_config(config_path)
+            config = load_config_as_owner(config_path)
             name, file = config.node.department, disaster_recovery.sign(config, file)
             path = config.path(f"{name}.successor.json")
         file = disaster_recovery.save_signed(path, file)
@@ -138,13 +145,8 @@ def recover_ledger(
         )
         return
     if not recover:
-        config = load_config(config_path)
-        set_aside = disaster_recovery.migrate(config, file, source=source, token=token)
-        click.echo(f"migrated:    this node continues from height {file.genesis.height}: start it")
-        report(migrated=True, height=file.genesis.height, set_aside=set_aside)
-        for old in set_aside:
-            click.echo(f"set aside:   {old}  (keep it: it belongs to the old ledger)")
-        _print_orphaned_records(config, file)
+        config = load_config_as_owner(config_path)
+        _migrate(config, file, source, token)
         enrolled = disaster_recovery.enrol_again(config, file)
         if enrolled is not None:
             proposal, enrolment = enrolled
@@ -157,6 +159,38 @@ def recover_ledger(
             print_revocation_steps(enrolment)
             return
     click.echo("next:        enough have signed. Send the file to all, who run the same command")
+
+
+def _become_owner_with_source(
+    config_path: Path, source: str | None, token: str | None
+) -> tuple[Path, str | None, str | None]:
+    """Read the token and the CA file for --from, become the owner, and return the arguments."""
+    from common.ca_bundle import trust_ca
+    from common.tokens import InvalidToken, read_token
+
+    if source is not None and not source.startswith(("http://", "https://")):
+        config_path, copy = become_owner(config_path, Path(source))
+        return config_path, str(copy), token
+    if source is not None:
+        try:
+            token = token and read_token(token)
+        except InvalidToken as error:
+            raise ConfigInvalid(f"--token: {error}", remedy=error.remedy) from None
+        if source.startswith("https://") and (ca_file := os.environ.pop("SSL_CERT_FILE", None)):
+            trust_ca(source, Path(ca_file).read_text(encoding="ascii", errors="ignore"))
+    [config_path] = become_owner(config_path)
+    return config_path, source, token
+
+
+def _migrate(config: Config, file: GenesisFile, source: str | None, token: str | None) -> None:
+    from node.admin.disaster_recovery import migrate
+
+    set_aside = migrate(config, file, source=source, token=token)
+    click.echo(f"migrated:    this node continues from height {file.genesis.height}: start it")
+    report(migrated=True, height=file.genesis.height, set_aside=set_aside)
+    for old in set_aside:
+        click.echo(f"set aside:   {old}  (keep it: it belongs to the old ledger)")
+    _print_orphaned_records(config, file)
 
 
 def _print_orphaned_records(config: Config, genesis: GenesisFile) -> None:

@@ -11,10 +11,10 @@ import click
 
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import flush_result, report
-from node.config import Config, load_config
+from node.config import Config
 from node.errors import NodeError
+from node.ownership import become_owner, load_config_as_owner
 from node.system import logs
-from node.system.files import drop_privileges
 
 
 @click.command()
@@ -48,9 +48,7 @@ def run(config_path: Path, log_level: Any) -> None:
 
     gc.enable()
     logs.configure(level=log_level)
-    config_path = config_path.absolute()
-    drop_privileges(config_path)
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     with export_traces(f"concordat-{config.node.department}"):
         uvloop.run(serve(config, ready=_ready_callback(config)))
 
@@ -83,7 +81,7 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
     """
     from node.admin.server.drain import DrainStatus, enter_maintenance, leave_maintenance
 
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     if state == "off":
         asyncio.run(leave_maintenance(config))
         report(
@@ -123,9 +121,12 @@ def dev(directory: Path | None, http_listen: str) -> None:
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
-    from node.admin.dev import run_dev
+    from node.admin.dev import DEPARTMENTS, run_dev
     from node.admin.server.tracing import export_traces
 
+    if directory is not None:
+        for name in DEPARTMENTS:
+            _, directory = become_owner(directory / name / "node.toml", directory)
     logs.configure(level="warning")
     # SIGTERM and SIGINT cancel the main task.
     with export_traces("concordat-dev"), contextlib.suppress(asyncio.CancelledError):

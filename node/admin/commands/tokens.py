@@ -13,8 +13,9 @@ from contracts.consortium import list_serving_nodes
 from ledger.timestamps import format_rfc3339, format_time
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import flush_result, is_json, report
-from node.config import Config, load_config
+from node.config import Config
 from node.errors import ConfigInvalid, Unavailable
+from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import is_hosted
 from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
 from node.roles import ROLES
@@ -70,7 +71,7 @@ def token_add(
     concordat-node token add housing-app --role app --days 30 \\
         --dataset civil-affairs/residents
     """
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     expires_at_ms = time.time_ns() // 1_000_000 + days * DAY_MS
     reading = read_saved_clock(config)
     if reading is not None and reading.is_on_hold:
@@ -98,7 +99,7 @@ def token_list(config_path: Path) -> None:
     """List the tokens. Their secrets are not stored and cannot be shown."""
     from common.terminal import print_table
 
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     entries = TokenStore(config.path(config.node.tokens)).all()
     if is_json():
         items = [
@@ -132,7 +133,7 @@ def token_list(config_path: Path) -> None:
 @handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
     """Revoke the token NAME immediately, but only at this node."""
-    config = load_config(config_path)
+    config = load_config_as_owner(config_path)
     was_found = TokenStore(config.path(config.node.tokens)).revoke(name)
     _warn_about_other_nodes(config, "still accept this token if they have it")
     if not was_found:

@@ -77,7 +77,7 @@ def change_setting(path: Path, name: str, key: str, value: str) -> None:
 
 
 def _edit(path: Path, change: Callable[[str], str]) -> bool:
-    """Replace a file's text, keeping its owner and mode. Return whether the text changed."""
+    """Replace a file's text, keeping its mode. Return whether the text changed."""
     path = path.resolve()  # a symbolic link stays one
     try:
         directory = os.open(path.parent, os.O_RDONLY)

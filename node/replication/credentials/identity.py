@@ -38,7 +38,7 @@ from typing import NamedTuple
 
 import structlog
 
-from common.files import copy_owner, fsync_directory
+from common.files import fsync_directory
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, NodeDescription, parse_enrolment_file, parse_genesis_file
@@ -198,7 +198,6 @@ def create_identity(
     make_private_directory(directory)
     try:
         with TemporaryDirectory(prefix=".staging.", dir=directory) as staging:
-            copy_owner(Path(staging), like=directory)
             for name in _ALL_KEYS:
                 path = Path(staging, f"{name}.key")
                 if keep and name in keep:

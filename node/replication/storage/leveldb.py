@@ -23,7 +23,6 @@ from typing import Any
 import structlog
 
 from common import leveldb
-from common.files import copy_owner
 from common.leveldb_files import copy_store
 from ledger import store_keys
 from ledger.store_keys import read_leaf
@@ -267,12 +266,10 @@ class LedgerStore:
         """Close the store, after all writes have finished. Later reads raise `Unavailable`.
 
         If a read hangs, LevelDB stays open until the process exits. That loses nothing, because
-        every write is fsynced. When run as root, this hands the files to the directory's owner.
+        every write is fsynced.
         """
         if self._reads.close():
             self._db.close()
-        for path in self.path.glob("*"):  # empty if the directory has been removed
-            copy_owner(path, like=self.path)
 
 
 class Snapshot:

@@ -16,7 +16,6 @@ import struct
 from hashlib import sha256
 from pathlib import Path
 
-from common.files import copy_owner
 from node.errors import IdentityInvalid, StoreBehind
 from node.replication.replica.ports import Watermark
 from node.system.files import check_private, unavailable
@@ -46,7 +45,6 @@ class WatermarkFile:
             if path.exists():
                 check_private(path, IdentityInvalid)
             self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            copy_owner(path, like=path.parent)
         except OSError as error:
             raise unavailable(error, path) from None
 

@@ -11,10 +11,10 @@ import psycopg
 import pymysql
 import pytest
 import sqlalchemy
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 from support.cluster import Department
 from support.databases import mariadb, postgres
-from support.node_user import NODE_USER, public_directory
+from support.node_user import NODE_USER, CommandResult, invoke_in_child, public_directory
 from support.runbook_commands import page_line
 from support.unprivileged_node import run_unprivileged_node
 
@@ -80,11 +80,10 @@ def create_sqlite(path: Path, *statements: str) -> Path:
     return path
 
 
-def run(node: Department, *arguments: object, typed: str = "") -> Result:
+def run(node: Department, *arguments: object, typed: str = "") -> CommandResult:
     options = [f"--config={node.folder}/node.toml", f"--url={node.url}"]
     options.append(f"--token={node.tokens['steward']}")
-    done = CliRunner().invoke(main, ["dataset", "add", *map(str, arguments), *options], typed)
-    assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
+    done = invoke_in_child(main, ["dataset", "add", *map(str, arguments), *options], typed)
     assert "s3cret" not in done.output + (node.folder / "node.toml").read_text()
     return done
 
@@ -163,10 +162,12 @@ def test_schema_and_row_security(node: Department, postgresql_url: str, tmp_path
 
 
 def test_password_is_removed_if_only_the_node_cannot_connect(
-    node: Department, postgresql_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: Department, postgresql_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / "services").write_text("[private]\n")
-    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    services = node.folder / "services"
+    services.write_text("[private]\n")
+    services.chmod(0o644)
+    monkeypatch.setenv("PGSERVICEFILE", str(services))
     options = ("--table=permits", "--name=private", "--password-file=-", *TERMS)
     output = refuse(node, f"{postgresql_url}?service=private", *options, typed=PASSWORD)
     assert "the node cannot read" in output

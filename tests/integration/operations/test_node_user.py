@@ -10,10 +10,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 from support.cluster import Department, build_command
 from support.in_process_cluster import bootstrap_single_node, write_tls_config
-from support.node_user import NODE_USER, give_to_node_user, public_directory
+from support.node_user import (
+    NODE_USER,
+    CommandResult,
+    give_to_node_user,
+    invoke_in_child,
+    public_directory,
+)
 from support.requirements import needs_root
 from support.unprivileged_node import run_unprivileged_node
 from support.write_load import wait_for
@@ -123,12 +128,12 @@ def test_every_check_of_the_node_is_reported(node: Department) -> None:
 def test_file_in_a_home_directory_is_refused_and_its_copy_published(
     node: Department, config: Path, tmp_path: Path, command: list[str], name: str, content: str
 ) -> None:
-    def add(file: Path) -> Result:
+    def add(file: Path) -> CommandResult:
         file.write_text(content)
         file.chmod(0o644)
         options = [f"--config={config}", f"--url={node.url}", f"--token={node.tokens['steward']}"]
         terms = ["--yes", "--classification=internal", "--sharing=conditional"]
-        return CliRunner().invoke(main, ["dataset", *command, str(file), *options, *terms])
+        return invoke_in_child(main, ["dataset", *command, str(file), *options, *terms])
 
     before = config.read_text()
     refused = add(tmp_path / name)
@@ -146,10 +151,10 @@ def test_node_user_can_neither_keep_root_nor_have_it_load_a_module(tmp_path: Pat
     script = """
         import os, pathlib, sys
         from node.replication.credentials.pkcs11 import resolve_library
-        from node.system.files import drop_privileges
-        drop_privileges(pathlib.Path(sys.argv[1]))
+        from node.ownership import become_owner
+        become_owner(pathlib.Path(sys.argv[1]))
         print(os.geteuid())
-        resolve_library("module.so")
+        resolve_library(sys.argv[1].replace("node.toml", "module.so"))
     """
     with public_directory() as base:
         (base / "module.so").touch(0o600)

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 from support.cluster import Department
 from support.json_api import Reply, json_api
+from support.node_user import invoke_in_child
 from support.runbook_commands import code_blocks, page_line
 from support.unprivileged_node import run_unprivileged_node
 
@@ -25,7 +25,7 @@ def node() -> Iterator[Department]:
 def run(node: Department, command: str, *options: str) -> str:
     _, *arguments = shlex.split(command.replace("/var/lib/concordat", str(node.folder)))
     login = (f"--url={node.url}", f"--token={node.tokens['steward']}")
-    done = CliRunner().invoke(main, [*arguments, *options, *login])
+    done = invoke_in_child(main, [*arguments, *options, *login])
     assert done.exit_code == 0, done.output
     return "".join(f"{line.rstrip()}\n" for line in done.output.splitlines())
 

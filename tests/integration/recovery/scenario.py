@@ -212,8 +212,10 @@ class Scenario:
         return played
 
     def _back_up(self, name: str, label: str = "nightly") -> None:
-        instead = {"/mnt/backups/housing.backup": self.consortium.folder / f"{name}.{label}"}
-        command = page_command("concordat-node backup /mnt", instead)
+        instead = {
+            "/var/backups/concordat/housing.backup": self.consortium.folder / f"{name}.{label}"
+        }
+        command = page_command("concordat-node backup /var", instead)
         self.consortium.run(command, cwd=self.consortium.nodes[name].folder)
 
     # Staff.

@@ -259,7 +259,7 @@ def follow_admission_steps(harness: RunbookCluster, old_key: str) -> None:
     assert old_key[:16] in harness.run_at("housing", list_keys)
     harness.run_at("housing", revoke.replace("OLD_KEY", old_key[:16]))
     assert old_key[:16] not in harness.run_at("housing", list_keys)
-    harness.run_at("housing", back_up.replace("/mnt/backups/", ""))
+    harness.run_at("housing", back_up.replace("/var/backups/concordat/", ""))
 
 
 def test_stolen_record_keys(harness: RunbookCluster) -> None:

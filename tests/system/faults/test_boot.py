@@ -35,7 +35,7 @@ def test_node_starts_on_boot(site: Site, tmp_path: Path) -> None:
         f"concordat consortium sign genesis.json --keys {STATE}/keys --department housing"
         f" --fingerprint '{fingerprint}'"
     )
-    machine.run(f"concordat consortium merge housing.genesis.json -o {STATE}/genesis.json")
+    machine.run(f"concordat consortium merge {STATE}/housing.genesis.json -o {STATE}/genesis.json")
     machine.run("systemctl start concordat")
     machine.ready()
     machine.reboot()

@@ -87,6 +87,7 @@ def install_from_source(machine: Machine) -> None:
     machine.run(page_line("make -C /opt/concordat"), internet=True)
     machine.run(page_line("ln "))
     machine.run(page_line("useradd"))
+    machine.run(page_line("install -d"))
     machine.run(page_line("cp "))
     machine.run(page_line("systemctl enable"))
 
@@ -110,6 +111,7 @@ def bootstrap(*machines: Machine) -> dict[str, str]:
             f"concordat consortium sign genesis.json --keys {STATE}/keys --department {each.name}",
             typed=f"{fingerprint}\n",
         )
+        each.run(f"cp {STATE}/{each.name}.genesis.json .")
         copy_file(f"/root/{each.name}.genesis.json", each, first)
     first.run("concordat consortium merge *.genesis.json")
     copy_file("/root/genesis.json", first, *machines)
@@ -134,11 +136,10 @@ def check_monitoring(machine: Machine) -> None:
 
 def back_up(machine: Machine, paper: str) -> None:
     """Create a backup and check that it can be decrypted."""
-    machine.run("mkdir /mnt/backups")
-    machine.run(page_line("concordat-node backup /mnt"))
+    machine.run(page_line("concordat-node backup /var"))
     machine.run(page_line("concordat-node backup --verify"), typed=f"{paper}\n")
-    (machine.root / "mnt/backups/key.txt").write_text(paper.replace(" ", ""))
-    assert "node.toml" in machine.run("cd /mnt/backups && " + page_line("age --decrypt"))
+    (machine.root / "var/backups/concordat/key.txt").write_text(paper.replace(" ", ""))
+    assert "node.toml" in machine.run("cd /var/backups/concordat && " + page_line("age --decrypt"))
 
 
 def upgrade(by_package: Machine, by_folder: Machine) -> None:
@@ -182,9 +183,9 @@ def replace_machine(site: Site, package: str, paper: str) -> None:
     new = site.new("housing")
     copy_file(package, tourism, new)
     new.run("cd /root/concordat && " + page_line("sudo apt-get install"))
-    copy_file("/mnt/backups/housing.backup", old, new)
+    copy_file("/var/backups/concordat/housing.backup", old, new)
     restore = page_line("concordat-node restore housing.backup")
-    new.run(f"cd /mnt/backups && {restore}", typed=f"{paper}\n")
+    new.run(f"cd /var/backups/concordat && {restore}", typed=f"{paper}\n")
     new.run("systemctl start concordat")
     copy_file(f"{STATE}/housing.enrolment.json", new, health)
     for each in (health, tourism):

@@ -58,7 +58,7 @@ def found_consortium(machines: list[Machine]) -> None:
             f"concordat consortium sign genesis.json --keys {STATE}/keys"
             f" --department {machine.name} --fingerprint '{fingerprint}'"
         )
-    share("root/*.genesis.json")
+    share(f"{STATE[1:]}/*.genesis.json")
     for machine in machines:
         machine.run(f"concordat consortium merge *.genesis.json -o {STATE}/genesis.json")
         machine.run("umask 077; concordat-node token add steward --role steward > token")

@@ -21,7 +21,7 @@ from click.testing import CliRunner, Result
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_single_node, get_recovery_key
-from support.requirements import needs_root, needs_tool
+from support.requirements import needs_tool
 from support.write_load import wait_for
 
 from node.admin import backup
@@ -536,21 +536,6 @@ def test_full_disk_preserves_previous_backup(
     assert [path.name for path in file.parent.iterdir() if "backup" in path.name] == [file.name]
 
 
-def test_backup_and_restore_as_root_preserve_ownership(node_dir: Path, tmp_path: Path) -> None:
-    """The vault snapshot hard-links the running node's tables, whose owner must not change."""
-    needs_root()
-    for _ in range(2):  # each open flushes the log to a table
-        put_and_close(open_node_vault(node_dir), 2)
-    assert [*(node_dir / "spool" / "vault").glob("*.ldb")]
-    new = tmp_path / "new"
-    new.mkdir()
-    for path in (new, node_dir, *node_dir.rglob("*")):
-        os.chown(path, 12345, 12345)
-    run_ok("restore", make_backup(node_dir), new)
-    for folder in (node_dir, new):
-        assert {path.stat().st_uid for path in (folder, *folder.rglob("*"))} == {12345}
-
-
 def test_backup_overwrites_only_other_backups(node_dir: Path) -> None:
     config = node_dir / "node.toml"
     before = config.read_bytes()
@@ -648,60 +633,6 @@ def test_missing_or_damaged_backup_key_can_be_set(node_dir: Path, content: str |
     file = make_backup(node_dir)
     run_ok("backup", "--verify", file, stdin=other)
     assert "for another key" in run_failing("backup", "--verify", file)
-
-
-def test_directories_created_by_root_belong_to_node_user(node_dir: Path, tmp_path: Path) -> None:
-    """Root hosts a department and makes a backup before the node's first start."""
-    needs_root()
-    shutil.rmtree(node_dir / "spool")
-    chown_to_node_user(node_dir)
-    config = ("--config", node_dir / "node.toml")
-    named = ("--department", "transport", "--title", "Transport Bureau")
-    run_ok("enrol", tmp_path / "own", "--join", node_dir / "genesis.json", *named)
-    enrolment = tmp_path / "own" / "transport.enrolment.json"
-    run_ok("host", enrolment, node_dir / "hosted" / "transport", *config)
-    run_ok("backup", tmp_path / "housing.backup", *config)
-    assert (node_dir / "spool" / "backup").is_dir()
-    assert owners(node_dir) == {12345}
-
-
-def test_files_restored_by_root_outside_node_directory_belong_to_node_user(
-    node_dir: Path, tmp_path: Path
-) -> None:
-    needs_root()
-    etc, spool = tmp_path / "etc", tmp_path / "disk" / "spool"
-    (etc / "concordat").mkdir(parents=True)
-    (node_dir / "residents.password").rename(etc / "concordat" / "password")
-    spool.parent.mkdir()
-    (node_dir / "spool").rename(spool)
-    text = (node_dir / "node.toml").read_text()
-    text = text.replace('"residents.password"', f'"{etc}/concordat/password"')
-    (node_dir / "node.toml").write_text(text.replace("[node]\n", f'[node]\nspool = "{spool}"\n'))
-    file, new = make_backup(node_dir), tmp_path / "new"
-    new.mkdir()
-    chown_to_node_user(new)
-    shutil.rmtree(etc / "concordat")
-    shutil.rmtree(spool.parent)
-    run_ok("restore", file, new, "--outside")
-    for folder in (new, etc / "concordat", spool.parent):
-        assert owners(folder) == {12345}
-    assert etc.stat().st_uid == 0
-
-    shutil.rmtree(spool / "vault")
-    os.chown(spool, 0, 0)
-    (new / "keys" / "secret.key").unlink()
-    run_ok("restore-vault", file, "--config", new / "node.toml")
-    assert owners(spool / "vault") == owners(new) == {12345}
-
-
-def chown_to_node_user(folder: Path) -> None:
-    """Recursively change the owner of a directory to the node's user."""
-    for path in (folder, *folder.rglob("*")):
-        os.chown(path, 12345, 12345)
-
-
-def owners(folder: Path) -> set[int]:
-    return {path.stat().st_uid for path in (folder, *folder.rglob("*"))}
 
 
 KILLED_BACKUP_SCRIPT = """

@@ -12,7 +12,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 from support.factories import InMemoryConsortium
-from support.requirements import needs_root
 
 from cli.main import consortium
 from contracts.consortium import genesis_state
@@ -219,16 +218,6 @@ def test_healthy_node_is_not_replaced(node_dir: Path) -> None:
     assert "--force" in raised.value.remedy and "certificate" in raised.value.remedy
     assert load_identity(node_dir / "keys").node_id == before
     assert read_disabled_marker(node_dir / "keys") is None and (node_dir / "data").exists()
-
-
-def test_rejected_replacement_as_root_preserves_ownership(node_dir: Path) -> None:
-    needs_root()
-    LedgerStore(node_dir / "data").close()
-    for path in (node_dir, *node_dir.rglob("*")):
-        os.chown(path, 12345, 12345)
-    with pytest.raises(IdentityStillUsable):
-        replace_identity(load_config(node_dir / "node.toml"), rpc_address=None)
-    assert {path.stat().st_uid for path in node_dir.rglob("*")} == {12345}
 
 
 def test_unmounted_disk_does_not_disable_keys(node_dir: Path) -> None:

@@ -37,14 +37,12 @@ def test_file_that_all_users_can_access_is_refused(mode: int, tmp_path: Path) ->
         read_secret("setting", "secret", tmp_path)
 
 
-def test_other_group_is_refused_unless_root_acts_for_a_member(tmp_path: Path) -> None:
+def test_other_group_is_refused(tmp_path: Path) -> None:
     needs_root()
     user = pwd.getpwnam("nobody")
     os.chown(write_secret(tmp_path / "secret", 0o640), 0, user.pw_gid)
     with pytest.raises(ConfigInvalid, match="read by others"):
         read_secret("setting", "secret", tmp_path)
-    os.chown(tmp_path, user.pw_uid, 0)
-    assert read_secret("setting", "secret", tmp_path) == SECRET
 
 
 def test_kubernetes_secret_is_followed_through_an_update(tmp_path: Path) -> None:

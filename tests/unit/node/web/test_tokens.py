@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
@@ -13,9 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 from click.testing import CliRunner
 from structlog.testing import capture_logs
-from support.requirements import needs_root
 
-from common.files import copy_owner
 from node.admin.commands import main
 from node.errors import ConfigInvalid
 from node.roles import Role
@@ -119,28 +116,6 @@ def test_failed_reload_keeps_last_tokens_and_logs_once(tmp_path: Path) -> None:
     path.write_text(whole)
     assert TokenStore(path).revoke("desk")
     assert running.find(secret) is None
-
-
-def test_update_as_root_preserves_file_owner(tmp_path: Path) -> None:
-    needs_root()
-    path = tmp_path / "tokens.json"
-    os.chown(tmp_path, 12345, 12346)
-    TokenStore(path).add(name="first", role="app", expires_at_ms=5)
-    assert (path.stat().st_uid, path.stat().st_gid) == (12345, 12346)
-    os.chown(path, 12347, 12348)
-    TokenStore(path).add(name="second", role="app", expires_at_ms=5)
-    assert (path.stat().st_uid, path.stat().st_gid) == (12347, 12348)
-
-
-def test_copy_owner_does_not_follow_symlinks(tmp_path: Path) -> None:
-    needs_root()
-    mine, theirs = tmp_path / "mine", tmp_path / "theirs"
-    mine.touch()
-    theirs.mkdir()
-    os.chown(theirs, 12345, 12346)
-    (theirs / "link").symlink_to(mine)
-    copy_owner(theirs / "link", like=theirs)
-    assert mine.stat().st_uid == 0 and (theirs / "link").lstat().st_uid == 12345
 
 
 def test_concurrently_added_tokens_are_all_stored(tmp_path: Path) -> None:
