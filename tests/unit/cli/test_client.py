@@ -66,8 +66,10 @@ def sent(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Sent:
 def make_value(kind: click.ParamType) -> str:
     if isinstance(kind, click.Choice):
         return str(kind.choices[0])
-    if isinstance(kind, click.File | click.Path):
-        return "genesis.json" if getattr(kind, "exists", True) else "out.csv"
+    if isinstance(kind, click.File):
+        return "-"  # after a usage error, click would leave a file open
+    if isinstance(kind, click.Path):
+        return "genesis.json" if kind.exists else "out.csv"
     values = {"integer range": "2", "timestamp": "2030-01-01", "text": "health/vaccinations"}
     return values.get(kind.name, "ab" * 16)
 
