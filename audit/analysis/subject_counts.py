@@ -86,8 +86,8 @@ SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     ),
     "mode-misreported": Explanation(
         "The receipt states another access mode than its query has.",
-        "Ask the provider: the exchange may be missing from access logs. Ask the consumer why it "
-        "accepted it.",
+        "Ask the provider: the exchange may be missing from access logs. If the consumer "
+        "acknowledged it, ask why.",
     ),
     "query-not-allowed": Explanation(
         "The query is invalid, or the grant does not allow its access mode.",
@@ -100,8 +100,8 @@ SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     ),
     "subjects-omitted": Explanation(
         "The query names data subjects who have no tag in the receipt.",
-        "Ask the provider: these people cannot find the exchange. Ask the consumer why it "
-        "accepted it.",
+        "Ask the provider: these people cannot find the exchange. If the consumer "
+        "acknowledged it, ask why.",
     ),
 }
 """The violation codes, with explanations."""

@@ -278,8 +278,9 @@ def _format_provider(provider: _Facts) -> str:
         f"It states that {consumers} made them. They may concern this person.": consumers,
     }
     return (
-        f"{provider['provider']}: usage index up to {format_time(provider['until_ms'])}, confirmed "
-        f"by {confirmed}. {' '.join(text for text, applies in remarks.items() if applies)}"
+        f"{provider['provider']}: usage index up to {format_time(provider['until_ms'])}, "
+        f"cross-checked against its receipts by {confirmed}. "
+        f"{' '.join(text for text, applies in remarks.items() if applies)}"
     )
 
 

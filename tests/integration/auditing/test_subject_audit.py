@@ -37,6 +37,7 @@ async def prepare_accesses(pair: Pair) -> list[str]:
     await exchange_for_case(pair, ADA, case="indexed")
     await exchange_for_case(pair, ADA, case="deferred", by=deferred)
     hers = [receipt.exchange_id.hex() for receipt in pair.receipts()]
+    await pair.consumer.consumer.acknowledger.flush(bytes.fromhex(hers[0]))
     await exchange_for_case(pair, BEN, case="another person")
     early = await pair.provider.access_logs.history.audit_subject(ADA)
     assert len(early.unindexed) == 2 and early.is_unindexed_whole
