@@ -24,10 +24,11 @@ from cli.cells import flatten, format_times, is_timestamp, to_csv, to_json
 from cli.files import open_output_file
 from cli.lazy_group import ContextOption
 from common import terminal
+from common.bidi import escape_for_terminal
 from common.click_options import JsonOption
 from common.csv_text import format_csv_row
-from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
+from ledger.codec import DECEPTIVE_CHARACTER
 from ledger.timestamps import format_time
 
 PROGRESS_INTERVAL_S = 10
@@ -40,7 +41,7 @@ class SafeConsole(Console):
     def render_str(self, text: str, **options: Any) -> Text:
         """Render a string with its terminal control characters escaped."""
         return super().render_str(
-            escape_control_characters(text.replace("\r\n", "\n"), preserve="\n\t"), **options
+            escape_for_terminal(text.replace("\r\n", "\n"), preserve="\n\t"), **options
         )
 
 
@@ -127,9 +128,9 @@ class Output:
     def json(self, value: Any) -> None:
         """Print one JSON value, whatever the format."""
         text = json.dumps(to_json(value), ensure_ascii=False, indent=2)
-        # The control characters that JSON does not escape, and those that reverse adjacent text.
-        unsafe = "[\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
-        text = re.sub(unsafe, lambda match: f"\\u{ord(match[0]):04x}", text)
+        # The control characters that JSON does not escape, and those that reorder or hide text.
+        unsafe = f"[\x7f-\x9f]|{DECEPTIVE_CHARACTER.pattern}"
+        text = re.sub(unsafe, lambda match: json.dumps(match[0])[1:-1], text)
         with self._open() as stream:
             stream.write(f"{text}\n")
 
@@ -211,7 +212,7 @@ class Output:
             for row in chain([columns] if columns else [], rows):
                 line = format_csv_row(map(to_csv, row))
                 if is_terminal:
-                    line = escape_control_characters(line.removesuffix("\r\n")) + "\r\n"
+                    line = escape_for_terminal(line.removesuffix("\r\n")) + "\r\n"
                 stream.write(line)
 
     @contextmanager
@@ -345,13 +346,13 @@ def print_rounding_note(names: Iterable[str]) -> None:
 def print_wrapped(text: str) -> None:
     """Print text that belongs to a table, within the same width."""
     width = terminal.get_width()
-    for line in escape_control_characters(text, preserve="\n").split("\n"):
+    for line in escape_for_terminal(text, preserve="\n").split("\n"):
         console.print("\n".join(terminal.wrap(line, width)))
 
 
 def print_labelled(label: str, text: str) -> None:
     """Print text to the right of a padded label, within the terminal's width."""
-    label, text = escape_control_characters(label), escape_control_characters(text)
+    label, text = escape_for_terminal(label), escape_for_terminal(text)
     console.print(terminal.format_labelled(label, text, terminal.get_width()))
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import click
 
 from cli.output import CommandError, collapse_whitespace, error_console
-from contracts.text_formatting import escape_control_characters
+from common.bidi import escape_for_terminal
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class Prompter:
                 raise CommandError(f"unanswered: {question}", f"Pass {option}{values}")
             return default
         answer = click.prompt(
-            escape_control_characters(question),
+            escape_for_terminal(question),
             default=default,
             show_default=bool(default),
             type=None if choices is None else click.Choice(choices),
@@ -59,7 +59,7 @@ class Prompter:
         """
         if self.takes_defaults:
             raise CommandError(f"unanswered: {question}", f"If so, pass {yes}. If not, pass {no}.")
-        return click.confirm(escape_control_characters(question), default=None, err=True)
+        return click.confirm(escape_for_terminal(question), default=None, err=True)
 
     def confirm(self, question: str, *, default: bool = True) -> bool:
         """Ask for yes or no."""

@@ -26,6 +26,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
 from contracts.policies import POLICY_BYTES_MAX
+from ledger.codec import find_deceptive_text_error, text_error
 
 ENGINE = f"cedarpy/{version('cedarpy')}"
 """Name and version of the policy engine, recorded with each automatic decision."""
@@ -79,6 +80,9 @@ def find_policy_errors(text: str) -> list[str]:
     """Return a policy document's errors with line numbers, or an empty list if it is valid."""
     if len(text.encode()) > POLICY_BYTES_MAX:
         return [f"a policy must not exceed {POLICY_BYTES_MAX} bytes"]
+    for line, content in enumerate(text.split("\n"), start=1):
+        if (problem := find_deceptive_text_error(content)) is not None:
+            return [f"line {line}: {problem}"]
     limit_error = _find_complexity_error(text)
     if limit_error is not None:
         return [limit_error]
@@ -259,9 +263,11 @@ def evaluate_policy(
         or result.decision == cedarpy.Decision.NoDecision
     ):
         return PolicyResult("steward")
-    names = {
-        diagnostics.id_annotations_by_reason.get(reason) or reason for reason in diagnostics.reasons
-    }
+    names = set()
+    for reason in diagnostics.reasons:
+        # With an escape sequence, an `@id` can denote text that no record may cite.
+        name = diagnostics.id_annotations_by_reason.get(reason)
+        names.add(name if name and text_error(name) is None else reason)
     policies = tuple(sorted(names))[:32]
     allowed = result.decision == cedarpy.Decision.Allow
     return PolicyResult("permit" if allowed else "forbid", policies)

@@ -1,13 +1,17 @@
 """The steps of founding a ledger that `concordat-node found` and `concordat consortium` share."""
 
 import re
-from collections.abc import Callable, Sequence
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import wraps
+from ipaddress import IPv6Address
 from itertools import count
 from typing import Any
 
 import click
 
+from common.bidi import escape_for_terminal
 from common.number_declaration import (
     find_declaration_error,
     parse_declaration,
@@ -44,6 +48,24 @@ class UnsafeGenesis(LedgerError):
     """A founder must not sign this genesis."""
 
     remedy = "Do not sign it. Tell the other founders, and ask the coordinator for the reason."
+
+
+class ControlledVoters(UnsafeGenesis):
+    """One department would control the voters."""
+
+    remedy = (
+        "Do not sign it. Its author must create one in which more departments vote, or in which "
+        "each has the same number of voters."
+    )
+
+
+class DuplicateAddress(UnsafeGenesis):
+    """Two nodes would have the same peer address."""
+
+    remedy = (
+        "Do not sign it. The department with the wrong address must start again in an empty "
+        "directory, with its own --rpc-address. The coordinator then repeats its command."
+    )
 
 
 def _parse_settings(
@@ -123,7 +145,7 @@ def assemble_genesis(
     settings: Sequence[Setting] = (),
     resident_number: ResidentNumber | None = None,
 ) -> GenesisFile:
-    """Return an unsigned genesis. Raises `LedgerError` if no node would accept it.
+    """Return an unsigned genesis. Raises `LedgerError` if it is invalid or unsafe.
 
     Args:
         voters: The departments whose nodes vote. If it is empty, all do.
@@ -141,7 +163,83 @@ def assemble_genesis(
     )
     data = encode(genesis)
     check_genesis(parse_genesis(data))
+    check_nodes(genesis)
     return GenesisFile(genesis, data, ())
+
+
+def check_nodes(genesis: Genesis) -> None:
+    """Check the voters and addresses of any genesis before it is proposed or signed.
+
+    Raises:
+        ControlledVoters: See `find_controlling_department`.
+        DuplicateAddress: Two nodes of a new consortium have one address. A successor ledger has to
+            repeat the addresses of its predecessor, so a duplicate must not prevent a recovery.
+    """
+    suspended = () if genesis.continues is None else genesis.continues.suspended
+    voters = {}
+    for entry in genesis.departments:
+        own = _count_voters(genesis, entry)
+        if own or (entry.nodes and entry.department not in suspended):
+            voters[entry.department] = own
+    name = find_controlling_department(voters, byzantine_voters=genesis.byzantine_voters)
+    # A successor inherits `byzantine-voters`, and may need every surviving node to satisfy it.
+    is_unavoidable = (
+        genesis.continues is not None
+        and len(genesis.voters) == genesis.byzantine_voters + 1
+        and all(voters.values())
+    )
+    if name is not None and not is_unavoidable:
+        raise ControlledVoters(
+            "genesis",
+            f"{name} would control the ledger, with {voters[name]} of {len(genesis.voters)} voters",
+        )
+    if genesis.continues is None:
+        _check_addresses(genesis)
+
+
+def find_controlling_department(voters: Mapping[str, int], *, byzantine_voters: int) -> str | None:
+    """Return the department that has the most voters, if there is no quorum without it.
+
+    Nobody is in control if two departments share the lead, or if only one runs nodes.
+
+    Args:
+        voters: The number of voters, possibly 0, of each department that runs a node.
+    """
+    if len(voters) < 2:
+        return None
+    first, second, *_ = sorted(voters, key=voters.__getitem__, reverse=True)
+    total = sum(voters.values())
+    quorum = signatures_needed(total, byzantine_voters=byzantine_voters)
+    return first if voters[first] > voters[second] and total - voters[first] < quorum else None
+
+
+def _count_voters(genesis: Genesis, department: EnrolledDepartment) -> int:
+    return sum(node.node_id in genesis.voters for node in department.nodes)
+
+
+def _check_addresses(genesis: Genesis) -> None:
+    owners: dict[tuple[str, int], str] = {}
+    for entry in genesis.departments:
+        for node in entry.nodes:
+            host, _, port = node.rpc_address.rpartition(":")
+            address = (_normalize_host(host), int(port))
+            owner = f"{entry.department} ({node.rpc_address})"
+            if address in owners:
+                raise DuplicateAddress(
+                    "genesis", f"{owners[address]} and {owner} have the same address"
+                )
+            owners[address] = owner
+
+
+def _normalize_host(host: str) -> str:
+    """Return one spelling for each host name or IP address, without resolving names."""
+    host = host.strip("[]").rstrip(".").lower()
+    with suppress(ValueError):
+        address = IPv6Address(host)
+        host = str(address.ipv4_mapped or address)
+    with suppress(OSError):  # unlike `ipaddress`, resolvers also accept 10.1 and 0x0a000001
+        host = socket.inet_ntoa(socket.inet_aton(host))
+    return "localhost" if host in ("127.0.0.1", "::1") else host
 
 
 def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_ms: int) -> None:
@@ -158,6 +256,7 @@ def check_before_signing(file: GenesisFile, founder: EnrolledDepartment, *, now_
         raise UnsafeGenesis(
             "genesis", f"it does not list {founder.department} exactly as in its enrolment"
         )
+    check_nodes(genesis)
     for title in (_join_titles(genesis), *map(_join_titles, genesis.departments)):
         if sum(map(str.isdigit, title)) > TITLE_DIGITS_MAX:
             raise UnsafeGenesis("genesis", "a title could be mistaken for a fingerprint")
@@ -184,20 +283,28 @@ def matches_fingerprint(typed: str, file: GenesisFile) -> bool:
     return "".join(typed.split()) == "".join(file.fingerprint.split())
 
 
-def print_genesis(genesis: Genesis) -> None:
-    """Print what the founders agree to: members, nodes, resident number, settings and quorum."""
+def print_members(genesis: Genesis) -> None:
+    """Print each department with the addresses of its nodes and its number of voters."""
     members = [
         (
             entry.department,
             _join_titles(entry),
             ", ".join(node.rpc_address for node in entry.nodes),
-            str(sum(node.node_id in genesis.voters for node in entry.nodes)),
+            str(_count_voters(genesis, entry)),
         )
         for entry in genesis.departments
     ]
     title = f"consortium: {_join_titles(genesis)}, dated {format_time(genesis.created_ms)}"
     print_table(title, ("department", "title", "nodes", "voters"), members)
-    click.echo("\n".join(wrap(describe_resident_number(genesis), get_width())))
+
+
+def print_genesis(genesis: Genesis) -> None:
+    """Print what the founders agree to: members, nodes, resident number, settings and quorum."""
+    print_members(genesis)
+    if genesis.continues is not None:
+        click.echo(f"suspended: {', '.join(genesis.continues.suspended) or 'nobody'}")
+    for line in wrap(describe_resident_number(genesis), get_width()):
+        click.echo(escape_for_terminal(line))
     values = {entry.name: entry.value for entry in genesis.settings}
     settings = [
         (name, str(values[name]), str(rule.default), rule.meaning)

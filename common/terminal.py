@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from common.bidi import escape_for_terminal
 from contracts.text_formatting import escape_control_characters
 
 WIDTH_MAX = 1_000
@@ -96,14 +97,16 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]
         width=width, height=1
     )  # without a height, rich ignores the width on TERM=dumb
     for line in wrap(escape_control_characters(title), width):
-        console.print(Text(line, style="table.title"), soft_wrap=True)
+        console.print(Text(escape_for_terminal(line), style="table.title"), soft_wrap=True)
     widths = _fit_columns([columns, *rows], width)
     if widths is None:
-        console.print(Text(_format_blocks(columns, rows, width)), soft_wrap=True)
+        blocks = escape_for_terminal(_format_blocks(columns, rows, width), preserve="\n")
+        console.print(Text(blocks), soft_wrap=True)
         return
 
     def wrap_row(row: Sequence[str]) -> list[Text]:
-        return [Text("\n".join(wrap(*cell))) for cell in zip(row, widths, strict=True)]
+        cells = [wrap(*cell) for cell in zip(row, widths, strict=True)]
+        return [Text("\n".join(map(escape_for_terminal, lines))) for lines in cells]
 
     table = Table()
     for heading in wrap_row(columns):

@@ -19,7 +19,7 @@ from contracts.grants import Grant, GrantApprove, GrantReply, Reason, get_grant,
 from contracts.policy_pauses import needs_steward
 from contracts.refusals import Refusal
 from contracts.state import Context, View, policy_key
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import Decoder, Format, encode, find_deceptive_text_error
 from ledger.types import Hash, Identifier, Natural
 
 POLICY_BYTES_MAX = 64 * 1024
@@ -110,9 +110,11 @@ def publish(context: Context, body: PolicyPublish) -> Refusal | None:
     if len(context.document) > POLICY_BYTES_MAX:
         return Refusal("invalid-document", f"a policy may have at most {POLICY_BYTES_MAX} bytes")
     try:
-        context.document.decode("utf-8")
+        text = context.document.decode("utf-8")
     except UnicodeDecodeError:
         return Refusal("invalid-document", "a policy must be UTF-8 text")
+    if (error := find_deceptive_text_error(text)) is not None:
+        return Refusal("invalid-document", f"policy: {error}")
     _put_policy(context, body.dataset, sha256(context.document).digest())
     return None
 

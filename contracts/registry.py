@@ -30,6 +30,7 @@ from contracts import (
 from contracts.refusals import Refusal
 from contracts.state import Context
 from ledger.codec import Decoder, Format
+from ledger.errors import InvalidText, Malformed
 from ledger.records import HEADER_BYTES_MAX, RecordHeader
 
 
@@ -167,6 +168,15 @@ def decode_body(header: RecordHeader) -> Any:
         Malformed: The body is not in that format. Neither happens for a record on the ledger.
     """
     return CONTRACTS[header.kind].body.decode(bytes(header.body))
+
+
+def find_body_text_error(header: RecordHeader) -> str | None:
+    """Name the field of a new record's body that violates the string rules, or return None."""
+    try:
+        decode_body(header)
+    except Malformed as error:  # other faults are left to the state machine
+        return error.why if isinstance(error, InvalidText) else None
+    return None
 
 
 def list_grant_ids(body: Format) -> list[bytes]:

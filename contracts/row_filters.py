@@ -34,7 +34,7 @@ from contracts.catalogue import (
     normalize_text,
     to_native,
 )
-from ledger.codec import Format, text_error
+from ledger.codec import DECEPTIVE_CHARACTER, Format, text_error
 
 ROW_CONDITIONS_MAX = 8
 """Maximum number of conditions in a row filter."""
@@ -84,6 +84,7 @@ ROW_FILTER_ERRORS = {
     "unknown-field": "the dataset has no field %(field)s",
     "subject-field": "%(field)s identifies people, and all members can read a row filter",
     "other-person": "%(field)s is about another person than the primary subject",
+    "character": "the value of %(field)s contains an unsupported character, %(character)s",
     "value": "%(field)s needs a valid value of its type, such as %(example)s",
     "text-range": TEXT_RANGE_ERROR,
     "null-range": NULL_RANGE_ERROR,
@@ -188,6 +189,8 @@ def _too_large() -> InvalidRowFilter:
 
 def _parse_value(field: SourceField, text: str) -> str | int | bool:
     """Return the value that `text` denotes, as a query would hold it."""
+    if match := DECEPTIVE_CHARACTER.search(text):
+        raise InvalidRowFilter("character", field=field.name, character=f"U+{ord(match[0]):04X}")
     text = normalize_text(text)
     with suppress(ValueError):
         if field.type == "boolean" and text in ("true", "false"):

@@ -2,16 +2,24 @@
 
 import unicodedata
 
+JOINERS_AND_MARKS = "\u200c\u200d\u200e\u200f\u061c"
+"""ZWNJ, ZWJ, LRM, RLM and ALM: invisible characters that languages such as Persian need."""
+
 
 def format_count(count: int, noun: str) -> str:
     """Format a count with a noun that has a regular plural: "1 row", "2 rows"."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
+def is_printable(text: str) -> bool:
+    """Like `str.isprintable`, but also accept `JOINERS_AND_MARKS`."""
+    return text.isprintable() or all(c.isprintable() or c in JOINERS_AND_MARKS for c in text)
+
+
 def escape_control_characters(text: str, *, preserve: str = "") -> str:
     """Escape Unicode control and format characters, which could hide or reverse adjacent text.
 
-    Zero-width joiners and non-joiners are preserved, because many languages need them.
+    `JOINERS_AND_MARKS` are preserved.
 
     Args:
         preserve: Additional characters to leave unescaped.
@@ -19,7 +27,7 @@ def escape_control_characters(text: str, *, preserve: str = "") -> str:
     return "".join(
         character.encode("unicode_escape").decode("ascii")
         if unicodedata.category(character) in ("Cc", "Cf")
-        and character not in "\u200c\u200d" + preserve
+        and character not in JOINERS_AND_MARKS + preserve
         else character
         for character in text
     )

@@ -26,7 +26,13 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import inspect
 
-from ledger.errors import Malformed, NewerFormatVersion, OlderFormatVersion, WrongFileKind
+from ledger.errors import (
+    InvalidText,
+    Malformed,
+    NewerFormatVersion,
+    OlderFormatVersion,
+    WrongFileKind,
+)
 from ledger.quotas import GenerationalCache
 
 # Validation rules for strings in records. They give the same result on every replica and every
@@ -39,6 +45,9 @@ from ledger.quotas import GenerationalCache
 #         disagree on whether a string is valid.
 # Rule 3. No control characters except line feed and tab, so that what is printed is what was
 #         signed.
+# Rule 4. No bidirectional embeddings, overrides or isolates (UAX #9 §2.1 to §2.5), which reorder
+#         letters, and no tag characters, which spell invisible text. The joiners and directional
+#         marks that Persian and Hebrew need are allowed.
 #
 # They do not apply to `ledger.types.DataText`, which never reaches the ledger.
 
@@ -71,20 +80,23 @@ MARKS_MAX = 30
 Normalization sorts n marks in O(n²) time.
 """
 
+DECEPTIVE_CHARACTER = re.compile("[\u202a-\u202e\u2066-\u2069\U000e0000-\U000e007f]")
+"""Matches a character that rule 4 forbids."""
+
 _STARTS = tuple(first for first, _ in _ASSIGNED_SINCE)
 _PLAIN_ASCII = frozenset(map(chr, range(0x20, 0x7F))) | {"\n", "\t"}
 
 
 def text_error(text: str) -> str | None:
-    """Return which of the three rules `text` violates, or None if it is valid."""
-    if text.isascii():
-        if text.isprintable() or _PLAIN_ASCII.issuperset(text):
-            return None
-        return "it contains a control character"
+    """Return which of the four rules `text` violates, or None if it is valid."""
+    if text.isascii() and (text.isprintable() or _PLAIN_ASCII.issuperset(text)):
+        return None
+    if (error := find_deceptive_text_error(text)) is not None:
+        return error
     for character in dict.fromkeys(text):  # deduplicated, in order of first occurrence
         category = unicodedata.category(character)
         if category == "Cc" and character not in _PLAIN_ASCII:
-            return "it contains a control character"
+            return f"it contains a control character, U+{ord(character):04X}"
         if category in ("Cn", "Cs") or _is_later_than_14(ord(character)):
             return f"U+{ord(character):04X} is not a character of Unicode 14.0"
     if has_long_marks(text):
@@ -92,6 +104,14 @@ def text_error(text: str) -> str | None:
     if not unicodedata.is_normalized("NFC", text):
         return "it is not in Unicode Normalization Form C"
     return None
+
+
+def find_deceptive_text_error(text: str) -> str | None:
+    """Describe the first character that violates rule 4, or return None."""
+    match = DECEPTIVE_CHARACTER.search(text)
+    if match is None:
+        return None
+    return f"it contains U+{ord(match[0]):04X}, an invisible character that reorders or hides text"
 
 
 def has_long_marks(text: str) -> bool:
@@ -301,7 +321,7 @@ class Decoder(Generic[Value]):
             raise Malformed(self._what, "not canonically encoded")
         error_message = None if self._validate_strings is None else self._validate_strings(value)
         if error_message is not None:
-            raise Malformed(self._what, error_message)
+            raise InvalidText(self._what, error_message.removeprefix("."))
         return value
 
     def _check_versions(self, data: bytes) -> None:
@@ -423,6 +443,11 @@ def _is_plain(pattern: str | None) -> bool:
     return pattern is not None and _PLAIN.fullmatch(pattern) is not None
 
 
+def _prepend_path(step: str, error: str) -> str:
+    """Add ".field" or "[index]" to the path that an error starts with."""
+    return step + error if error.startswith((".", "[")) else f"{step}: {error}"
+
+
 def _optional_validator(inner: _Validator) -> _Validator:
     return lambda value: None if value is None else inner(value)
 
@@ -440,7 +465,7 @@ def _struct_validator(parts: list[tuple[str, _Validator]]) -> _Validator | None:
         for name, inner in parts:
             error_message = inner(getattr(value, name))
             if error_message is not None:
-                return error_message
+                return _prepend_path(f".{name}", error_message)
         return None
 
     return find if parts else None
@@ -455,7 +480,7 @@ def _tuple_validator(inner: _Validator | None) -> _Validator | None:
         for item in value:
             error_message = validate_item(item)
             if error_message is not None:
-                return error_message
+                return _prepend_path(f"[{value.index(item)}]", error_message)
         return None
 
     return find

@@ -28,6 +28,12 @@ class Malformed(LedgerError):
     remedy = "It was corrupted in transit or created by other software: fetch it again."
 
 
+class InvalidText(Malformed):
+    """A string that violates the string rules (`ledger.codec`)."""
+
+    remedy = "Remove the character. If you cannot see it, type the text instead of pasting it."
+
+
 class NewerFormatVersion(Malformed):
     """Bytes that only a later version of this software can read.
 

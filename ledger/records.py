@@ -23,6 +23,9 @@ from ledger.statements import record_statement
 from ledger.store_keys import record_id
 from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
 
+ACTOR_LENGTH_MAX = 128
+"""Maximum length of a record's actor, in characters."""
+
 HEADER_BYTES_MAX = 8192
 """Maximum size of a record header. Enough for a request for 256 fields with Chinese text."""
 
@@ -40,7 +43,7 @@ RECORD_BYTES_MAX = LEAF_BYTES_MAX + ATTACHED_BYTES_MAX + 16
 
 Nonce = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Kind = Annotated[str, Meta(pattern=r"\A[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}\Z")]
-Actor = Annotated[str, Meta(min_length=1, max_length=128)]
+Actor = Annotated[str, Meta(min_length=1, max_length=ACTOR_LENGTH_MAX)]
 
 OFFLINE_ACTOR = "offline signer"
 """The actor of a record that is signed outside a node, where no token identifies the person."""

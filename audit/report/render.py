@@ -15,6 +15,7 @@ from audit.report.sections import ATTRIBUTION, MARKS, SECTIONS
 from audit.report.sheets import tabulate_sections
 from audit.sql.queries import NAMED_QUERIES
 from audit.sql.time_zones import is_day_start, to_local
+from common.bidi import isolate_in_html
 from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, N_, Language, load_translations
 from common.statistics.metrics import compute_figures
@@ -72,7 +73,7 @@ class CouncilReport:
         environment.policies["ext.i18n.trimmed"] = True
         environment.filters["cell"] = self._format_cell
         highlights, highlight_count = select_highlights(self._content)
-        return environment.get_template("report.html").render(
+        page = environment.get_template("report.html").render(
             language=self._language,
             consortium=escape_control_characters(
                 Language(self._language).localize(self._genesis.genesis)
@@ -98,6 +99,7 @@ class CouncilReport:
             marks=MARKS,
             rows_max=PRINTED_ROWS_MAX,
         )
+        return isolate_in_html(page)
 
     def render_workbook(self) -> bytes:
         """Render the summary and every table in full."""

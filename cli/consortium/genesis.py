@@ -32,9 +32,9 @@ from common.click_types import ExistingFile, translation_option
 from common.founding import (
     assemble_genesis,
     check_before_signing,
+    check_nodes,
     check_voters,
     describe_fault_tolerance,
-    describe_resident_number,
     matches_fingerprint,
     print_genesis,
     resident_number_options,
@@ -196,7 +196,12 @@ def sign(
             f"Sign on the node's machine: `concordat-node recover-ledger {genesis_path.name}`. If "
             "the keys there are lost, add --recover.",
         )
-    output.note(describe_resident_number(file.genesis))
+    try:
+        check_nodes(file.genesis)
+    except LedgerError as error:
+        raise CommandError(str(error), error.remedy, exit_code=ExitCode.FINDING) from None
+    with output.previewing():
+        print_genesis(file.genesis)
     _confirm_fingerprint(file, fingerprint)
     output.note(describe_fault_tolerance(len(file.genesis.voters), file.genesis.byzantine_voters))
     default_path = genesis_path.with_name(f"{department}.genesis.json")

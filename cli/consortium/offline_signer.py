@@ -21,8 +21,9 @@ from contracts.governance import Ballot, Propose, Withdraw
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import action_from_json
 from contracts.periods import CLOCK_JUMP_MS_MAX
+from contracts.registry import find_body_text_error
 from ledger.codec import Format, encode
-from ledger.errors import LedgerError
+from ledger.errors import InvalidText, LedgerError
 from ledger.genesis import RecordKey
 from ledger.records import OFFLINE_ACTOR, RecordHeader, assemble_record
 from ledger.statements import record_statement
@@ -95,6 +96,8 @@ def sign_record(
         body=msgspec.Raw(encode(content)),
         attached=None,
     )
+    if (error := find_body_text_error(header)) is not None:
+        raise CommandError(error, InvalidText.remedy)
     signature = signer.sign(record_statement(ledger_id, encode(header)))
     return assemble_record(header, signature).to_bytes()
 

@@ -30,6 +30,9 @@ NATURAL_END = 2**63
 COMBINING_MARKS_MAX = 30
 """Maximum run of combining marks. Normalization sorts a run of n marks in O(n²) time."""
 
+DECEPTIVE_CHARACTER = re.compile("[\u202a-\u202e\u2066-\u2069\U000e0000-\U000e007f]")
+"""Matches bidirectional embeddings, overrides and isolates, and tag characters."""
+
 
 def read_file(file: File) -> bytes:
     """Return a file's exact content. Raises ConcordatError if it cannot be read."""
@@ -115,6 +118,8 @@ def text(pattern: str = "(?s).*", *, minimum: int = 0, maximum: int = NATURAL_EN
     def check(value: Any) -> str:
         if not isinstance(value, str) or not minimum <= len(value) <= maximum or not matches(value):
             raise InvalidProof("a string has an invalid length or format")
+        if match := DECEPTIVE_CHARACTER.search(value):
+            raise InvalidProof(f"a string contains the forbidden character U+{ord(match[0]):04X}")
         marks = 0
         for character in value:
             marks = marks + 1 if unicodedata.combining(character) else 0

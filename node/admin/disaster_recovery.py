@@ -20,7 +20,14 @@ from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
 from common.files import fsync_directory
-from contracts.consortium import config_change_between, get_active_departments, get_member, get_node
+from common.founding import check_nodes, find_controlling_department
+from contracts.consortium import (
+    config_change_between,
+    get_active_departments,
+    get_member,
+    get_node,
+    get_setting,
+)
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.state import View
 from contracts.state_machine import Candidate
@@ -29,7 +36,13 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry
 from ledger.checkpoints import Certificate, parse_certificate, required_sets
 from ledger.errors import LedgerError
-from ledger.genesis import EnrolmentFile, GenesisFile, parse_enrolment_file, parse_genesis_file
+from ledger.genesis import (
+    BYZANTINE_VOTERS,
+    EnrolmentFile,
+    GenesisFile,
+    parse_enrolment_file,
+    parse_genesis_file,
+)
 from ledger.records import Record
 from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
@@ -62,7 +75,7 @@ _SETTINGS = ReplicaSettings()
 def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
     """Create the unsigned genesis of a successor to this node's ledger. The node must be stopped.
 
-    The successor has as many voters as the old ledger, chosen from the remaining departments.
+    Its voters are nodes of the remaining departments: see `choose_voters`.
 
     Args:
         suspended: The departments whose nodes are lost.
@@ -102,9 +115,10 @@ def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
 def choose_voters(
     view: View, old_voters: Sequence[NodeId], suspended: Sequence[str]
 ) -> list[NodeId]:
-    """Choose as many voters as the old ledger had.
+    """Choose as many voters as the old ledger had, unless a department would control them.
 
-    Surviving voters come first, then each department's first node, then its further nodes.
+    Surviving voters come first, then each department's first node, then its further nodes. While a
+    department is in control, another one gains a voter or, failing that, it loses one.
 
     Raises:
         ConfigInvalid: A name in `suspended` is not an active department.
@@ -115,14 +129,28 @@ def choose_voters(
             raise ConfigInvalid(
                 f"{name} is not an active department", remedy=f"Choose from: {', '.join(active)}."
             )
-    members = [get_member(view, name) for name in active if name not in suspended]
+    members = {name: get_member(view, name) for name in active if name not in suspended}
     candidates = [
-        (node_id not in old_voters, index, node_id)
-        for member in members
+        (node_id not in old_voters, index, node_id, name)
+        for name, member in members.items()
         if member is not None
         for index, node_id in enumerate(member.nodes)
     ]
-    return [node_id for _, _, node_id in sorted(candidates)[: len(old_voters)]]
+    owners = {node_id: name for _, _, node_id, name in sorted(candidates)}
+    voters = list(owners)[: len(old_voters)]
+    byzantine = get_setting(view, BYZANTINE_VOTERS)
+    while True:
+        counts = {name: sum(owners[each] == name for each in voters) for name in owners.values()}
+        controller = find_controlling_department(counts, byzantine_voters=byzantine)
+        if controller is None:
+            return voters
+        spare = [each for each in owners if each not in voters and owners[each] != controller]
+        if spare:
+            voters.append(spare[0])
+        elif len(voters) > byzantine + 1:
+            voters.remove(next(each for each in reversed(voters) if owners[each] == controller))
+        else:
+            return voters
 
 
 def merge_genesis_files(paths: Sequence[Path]) -> GenesisFile:
@@ -161,8 +189,9 @@ def sign(config: Config, file: GenesisFile) -> GenesisFile:
     Raises:
         ConfigInvalid: This node has a later certificate than the genesis.
         ClockUnconfirmed: The genesis is dated far ahead of this node's trusted time.
-        LedgerError: The signature cannot be added.
+        LedgerError: The genesis is unsafe, or the signature cannot be added.
     """
+    check_nodes(file.genesis)
     _check_not_from_future(config, file.genesis.created_ms)
     data = config.path(config.node.data)
     if data.exists():
@@ -197,7 +226,9 @@ def sign_with_recovery_key(file: GenesisFile, key: RecoveryKey) -> tuple[str, Ge
 
     Raises:
         ConfigInvalid: The key belongs to no department in the genesis.
+        UnsafeGenesis: One department would control the voters.
     """
+    check_nodes(file.genesis)
     public_key = key.signer.public_key
     for entry in file.genesis.departments:
         if public_key in entry.keys():

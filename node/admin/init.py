@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from ledger.codec import encode
+from ledger.codec import encode, text_error
+from ledger.errors import InvalidText
 from ledger.genesis import (
     Address,
     EnrolledDepartment,
@@ -243,6 +244,8 @@ def check_names(*, department: str, title: str) -> None:
         raise ConfigInvalid(
             f"the title must have 1 to 200 characters, not {len(title)}", remedy="Change the title."
         )
+    if (error := text_error(title)) is not None:
+        raise ConfigInvalid(f"the title {title!r}: {error}", remedy=InvalidText.remedy)
 
 
 def check_host_port(option: str, address: str) -> None:

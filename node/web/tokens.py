@@ -35,6 +35,8 @@ from shlex import quote
 import msgspec
 import structlog
 
+from ledger.codec import text_error
+from ledger.errors import InvalidText
 from ledger.types import Identifier
 from node.errors import ConfigInvalid
 from node.roles import Role
@@ -156,9 +158,11 @@ class TokenStore:
         """Create a token and return its secret, which is not stored.
 
         Raises:
-            ConfigInvalid: The name is taken, or a dataset or the application is invalid or does not
-                apply to the role.
+            ConfigInvalid: The name is invalid or taken, or a dataset or the application is invalid
+                or does not apply to the role.
         """
+        if (error := text_error(name)) is not None:  # it is the actor of the token's records
+            raise ConfigInvalid(f"the token's name: {error}", remedy=InvalidText.remedy)
         secret = PREFIX + secrets.token_urlsafe(32)
         new_token = Token(name, role, _digest(secret), expires_at_ms, datasets, application)
         _validate_restrictions(new_token)

@@ -53,10 +53,12 @@ def signer(name: str) -> Signer:
     return Signer(sha256(b"concordat test key " + name.encode()).digest())
 
 
-def node_description(department: str, number: int = 0) -> NodeDescription:
+def node_description(
+    department: str, number: int = 0, *, host: str = "127.0.0.1"
+) -> NodeDescription:
     """Describe a node of a department, with keys named `<department>/<number>/<purpose>`."""
     keys = [signer(f"{department}/{number}/{purpose}").public_key for purpose in _PURPOSES]
-    return NodeDescription(*keys, rpc_address=f"127.0.0.1:{7000 + number}")
+    return NodeDescription(*keys, rpc_address=f"{host}:{7000 + number}")
 
 
 def sign_enrolment(
@@ -71,7 +73,9 @@ def sign_enrolment(
     return EnrolmentFile(enrolment, enrolment_bytes, tuple(key.sign(statement) for key in signers))
 
 
-def joining_enrolment(ledger_id: bytes, name: str, number: int = 0) -> EnrolmentFile:
+def joining_enrolment(
+    ledger_id: bytes, name: str, number: int = 0, *, host: str = "127.0.0.1"
+) -> EnrolmentFile:
     """Enrol node `number` of a department for an existing ledger, with its own record key.
 
     Node 0 of a new department gets the same keys that `InMemoryConsortium` would give a founder.
@@ -82,7 +86,7 @@ def joining_enrolment(ledger_id: bytes, name: str, number: int = 0) -> Enrolment
         department=name,
         title=DEPARTMENTS.get(name, name),
         record_keys=(RecordKey(record_key.public_key, f"node {number}"),),
-        nodes=(node_description(name, number),),
+        nodes=(node_description(name, number, host=host),),
         recovery_key=recovery[0].public_key if recovery else None,
     )
     signers = [

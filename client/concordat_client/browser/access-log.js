@@ -276,7 +276,7 @@ STATEMENTS.set("access-log", {
   providers: arrayOf(members({
     provider: String,
     periods: STATE_PART,
-    indexes: arrayOf(members({ state: STATE_PART, log: (value) => ACCESS_LOG(unpack(bytes(value))) })),
+    indexes: arrayOf(members({ state: STATE_PART, log: (value) => ACCESS_LOG(unpack(bytes(value), { isData: true })) })),
   })),
   grants: arrayOf(members({ grant_id: id, state: STATE_PART })),
 });

@@ -50,8 +50,11 @@ export function join(...parts) {
   return joined;
 }
 
-/** Decodes MessagePack in canonical form (part 1). */
-export function unpack(bytes) {
+/** Bidirectional embeddings, overrides and isolates, and tag characters (part 1). */
+const DECEPTIVE_CHARACTER = /[\u202a-\u202e\u2066-\u2069\u{e0000}-\u{e007f}]/u;
+
+/** Decodes MessagePack in canonical form (part 1). With `isData`, strings may be any text. */
+export function unpack(bytes, { isData = false } = {}) {
   let i = 0;
   const take = (size) => {
     require(i + size <= bytes.length, "truncated");
@@ -62,7 +65,11 @@ export function unpack(bytes) {
     require(value >= min && value < 2n ** 63n, "non-canonical-number");
     return value <= Number.MAX_SAFE_INTEGER ? Number(value) : value;
   };
-  const string = (size) => new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(take(size));
+  const string = (size) => {
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(take(size));
+    require(isData || !DECEPTIVE_CHARACTER.test(text), "unsupported-value");
+    return text;
+  };
   const list = (size) => {
     require(size <= bytes.length, "truncated");
     return Array.from({ length: size }, next);

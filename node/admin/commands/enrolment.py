@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from audit.proofs.invitation import Invitation, parse_invitation
+from common.bidi import escape_for_terminal
 from common.click_options import add_options
 from common.click_types import ExistingFile, translation_option
 from contracts.consortium import genesis_state
-from contracts.text_formatting import escape_control_characters
 from ledger.errors import WrongFileKind
 from ledger.genesis import GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
@@ -94,7 +94,7 @@ def _read_invitation(path: Path) -> tuple[GenesisFile, Invitation | None]:
 
 
 def _print_invitation(genesis: GenesisFile, invitation: Invitation | None) -> None:
-    click.echo(f"joining:     {escape_control_characters(genesis.genesis.title)}")
+    click.echo(f"joining:     {escape_for_terminal(genesis.genesis.title)}")
     if invitation is None:
         report(f"genesis:     {genesis.fingerprint}", genesis=genesis.fingerprint)
     else:

@@ -9,9 +9,9 @@ from typing import Any, NoReturn
 
 import click
 
+from common.bidi import escape_for_terminal
 from common.click_help import SectionedGroup
 from common.click_options import JsonOption, asks_for_json
-from contracts.text_formatting import escape_control_characters
 from ledger.errors import LedgerError
 from node.admin.output import collecting_json, report
 from node.config import INSTALLED_CONFIG, default_config_path
@@ -103,4 +103,4 @@ def _fail(error: Exception, remedy: str) -> NoReturn:
 def print_error(error: Exception, remedy: str) -> None:
     """Print an error and its remedy to standard error."""
     text = f"error: {error}\n  what to do: {remedy}"
-    click.echo(escape_control_characters(text, preserve="\n\t"), err=True)
+    click.echo(escape_for_terminal(text, preserve="\n\t"), err=True)

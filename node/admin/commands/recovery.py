@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from common.click_types import ExistingFile
-from common.founding import matches_fingerprint
+from common.founding import matches_fingerprint, print_members
 from ledger.genesis import GenesisFile
 from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -121,6 +121,7 @@ def recover_ledger(
         fingerprint = file.fingerprint
     predecessor = file.genesis.continues
     assert predecessor is not None, "both branches yield a successor genesis"
+    print_members(file.genesis)
     click.echo(f"continues:   the ledger from height {file.genesis.height}")
     click.echo(f"voters:      {', '.join(file.voting)}")
     click.echo(f"suspended:   {', '.join(predecessor.suspended) or 'nobody'}")

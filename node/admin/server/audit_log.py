@@ -17,6 +17,7 @@ import structlog
 from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.consortium import department_of_key, get_node
 from ledger.codec import text_error
+from ledger.records import ACTOR_LENGTH_MAX
 from node.config import SECTIONS, TABLES
 from node.errors import NodeError, SigningUnavailable
 from node.replication.credentials.record_signer import UnsignedRecord
@@ -128,7 +129,11 @@ class AuditLog:
         if not sign_ins:
             return
         drafts = [
-            UnsignedRecord("node.admin-event", AdminEvent("signed-in", (role,), ""), _escape(actor))
+            UnsignedRecord(
+                "node.admin-event",
+                AdminEvent("signed-in", (role,), ""),
+                _escape(actor)[:ACTOR_LENGTH_MAX],
+            )
             for actor, role in sign_ins
         ]
         outcomes = await self._department.node.submit_all(

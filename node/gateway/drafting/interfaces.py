@@ -7,6 +7,8 @@ from typing import Literal, NamedTuple
 
 from contracts.catalogue import FIELD_TITLE_LENGTH_MAX
 from contracts.services import Operation
+from contracts.text_formatting import is_printable
+from ledger.codec import text_error
 
 STEPS_MAX = 2_000_000
 """Maximum number of steps in reading one file. References can multiply a small file's size."""
@@ -99,5 +101,6 @@ def split_words(name: str) -> list[str]:
 
 def to_title(text: str) -> str:
     """Return `text` as one printable line, truncated to the length of a field's title."""
-    printable = "".join(each if each.isprintable() else " " for each in text)
-    return " ".join(unicodedata.normalize("NFC", printable).split())[:FIELD_TITLE_LENGTH_MAX]
+    text = unicodedata.normalize("NFC", text)
+    valid = "".join(c if is_printable(c) and text_error(c) is None else " " for c in text)
+    return " ".join(valid.split())[:FIELD_TITLE_LENGTH_MAX]

@@ -24,6 +24,7 @@ from starlette.responses import HTMLResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
+from common.bidi import isolate_in_html
 from common.i18n import nest_quotes
 from contracts.consortium import get_node
 from contracts.issuers import get_portal
@@ -40,7 +41,6 @@ from node.web.console.i18n import (
     LANGUAGES,
     Translator,
     negotiate_language,
-    strip_bidi_controls,
 )
 from node.web.console.next_step import find_next_step
 from node.web.console.oidc import ConsoleOpenIdClient
@@ -310,7 +310,7 @@ class Console:
             template = self._templates[ctx.translator.tag].get_template(result.template)
             with open_snapshot(ctx.department) as view:
                 text = template.render(self._template_context(ctx, view) | result.context)
-            body = strip_bidi_controls(text).encode()
+            body = isolate_in_html(text).encode()
             if ctx.session is not None and ctx.request.method == "POST":
                 response = self._redirect_to_result(ctx, result, body)
             else:

@@ -3,7 +3,6 @@
 English is the source language. `message_extraction` collects the messages to translate.
 """
 
-import re
 from datetime import UTC, datetime, time, timedelta, tzinfo
 
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
@@ -16,15 +15,6 @@ from node.errors import LocalizedText
 
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
 """Native name of each supported language, by BCP 47 tag."""
-
-
-BIDI_CONTROLS = re.compile("[\u202a-\u202e\u2066-\u2069]")
-"""Bidirectional formatting characters (Unicode Standard Annex #9, §2)."""
-
-
-def strip_bidi_controls(page: str) -> str:
-    """Remove bidirectional controls, with which untrusted text could reorder a page's text."""
-    return BIDI_CONTROLS.sub("", page)
 
 
 class Translator(Language):

@@ -151,7 +151,11 @@ class PageContext:
                 errors[name] = self._(TOO_LONG, most=limits[name], count=len(text))
             elif text_error(text) is not None:
                 errors[name] = self._(
-                    N_("The text contains an unsupported character, such as a very new emoji.")
+                    N_(
+                        "The text contains an unsupported character, %(character)s. "
+                        "If you cannot see it, type the text instead of pasting it."
+                    ),
+                    character=_name_invalid_character(text),
                 )
         return errors
 
@@ -209,13 +213,22 @@ def _normalize_text(text: str) -> str:
     return text if has_long_marks(text) else unicodedata.normalize("NFC", text)
 
 
-def validate_characters(texts: Iterable[object]) -> None:
-    """Raise Problem if a value contains a character that records do not allow."""
-    if any(text_error(str(text)) is not None for text in texts):
-        raise Problem(
-            "invalid-request",
-            LocalizedText("the text contains an unsupported character, such as a very new emoji"),
-        )
+def validate_characters(fields: Iterable[tuple[str, object]]) -> None:
+    """Raise Problem if a (name, value) pair has a character that records do not allow."""
+    for name, value in fields:
+        if text_error(str(value)) is not None:
+            detail = LocalizedText(
+                "the field `%(field)s` contains an unsupported character, %(character)s",
+                field=name,
+                character=_name_invalid_character(str(value)),
+            )
+            raise Problem("invalid-request", detail)
+
+
+def _name_invalid_character(text: str) -> str:
+    """Return the first code point that is invalid by itself, or else that of a combining mark."""
+    character = next(filter(text_error, text), None) or max(text, key=unicodedata.combining)
+    return f"U+{ord(character):04X}"
 
 
 def parse_end_date(ctx: PageContext, field_errors: dict[str, str]) -> int:

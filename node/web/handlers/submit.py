@@ -10,7 +10,7 @@ from contracts.emergencies import EmergencyReview
 from contracts.governance import Propose
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
-from contracts.registry import CONTRACTS, decode_body
+from contracts.registry import CONTRACTS, decode_body, find_body_text_error
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import OFFLINE_ACTOR, RECORD_BYTES_MAX, Record, parse_record
@@ -108,6 +108,8 @@ async def _build_and_submit(
         ) from None
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
+    if (invalid_text := find_body_text_error(record.header)) is not None:
+        raise Problem("invalid-request", invalid_text)
     await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
     try:
         return await submit(

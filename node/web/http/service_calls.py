@@ -15,6 +15,7 @@ from starlette.types import Receive, Scope, Send
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
 from contracts.resident_number import get_patterns
+from contracts.text_formatting import is_printable
 from contracts.vocabularies import TermName
 from node.gateway.exchange.consumer.client import CallRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
@@ -51,7 +52,7 @@ def get_header(request: Request, name: str) -> str:
     """Return a header that is meant for the node, or "". Raises Problem if it is invalid."""
     values = request.headers.getlist(name) or [""]
     value = values[0].encode("latin-1").decode(errors="surrogateescape")
-    if len(values) > 1 or len(value) > HEADER_LENGTH_MAX or not value.isprintable():
+    if len(values) > 1 or len(value) > HEADER_LENGTH_MAX or not is_printable(value):
         detail = f"give {name} once, with at most {HEADER_LENGTH_MAX} printable characters in UTF-8"
         raise Problem("invalid-call", detail)
     return value

@@ -652,3 +652,19 @@ def test_oversized_query_is_rejected_before_sending(cluster: Cluster) -> None:
     )
     assert verdict["code"] == refused["code"] == "query-refused" and not verdict["allowed"]
     assert verdict["detail"] == refused["detail"] and str(QUERY_BYTES_MAX) in refused["detail"]
+
+
+@pytest.mark.parametrize("query", ["", "?dry_run=true"])
+def test_override_in_signed_text_is_refused_by_name(cluster: Cluster, query: str) -> None:
+    text = "a\u202eb"
+    action = {"action": "change-setting", "name": "decide-days-open", "value": 2}
+    for role, path, field, body in (
+        ("steward", "datasets", "title", offer("turned") | {"title": text}),
+        ("steward", "datasets", "translations", offer("turned") | {"translations": {"de": text}}),
+        ("steward", "datasets/turned/withdraw", "reason", {"reason": text}),
+        ("steward", f"grants/{'0' * 64}/revoke", "reason", {"reason": text}),
+        ("delegate", "proposals", "reason", {"action": action, "reason": text}),
+    ):
+        response = call_api(cluster["health"], "POST", f"/v1/{path}{query}", role=role, json=body)
+        assert response.status_code < 500
+        assert field in response.text and "U+202E" in response.text, response.text

@@ -60,7 +60,7 @@ def test_failed_exchange_lookup_preserves_input(browser: "Browser", node: DevCon
     assert page.get_by_label("Reason for the search").input_value() == "a complaint"
     page.get_by_label("Reason for the search").fill("very new \U0001fae9")
     page.get_by_role("button", name="Search").click()
-    expect(page.get_by_role("alert")).to_contain_text("an unsupported character")
+    expect(page.get_by_role("alert")).to_contain_text("an unsupported character, U+1FAE9")
     assert page.get_by_label("Case number").input_value() == "c0" * 32
 
 
@@ -89,3 +89,25 @@ def test_access_log_shows_served_and_denied_consumers(
     page = open_signed_in(browser, node, "auditor", java_script_enabled=False)
     page.goto("/console/access-log")
     expect(page.locator(".lead")).to_contain_text("accessed your data")
+
+
+def test_marks_are_kept_but_reorder_nothing(browser: "Browser", node: DevConsortium) -> None:
+    page = open_signed_in(browser, node, "delegate")
+    reason = "نامه\u200cها, from \u200f10 \u200f20"
+    action = {"action": "change-setting", "name": "voters-max", "value": 9}
+    headers = {"Authorization": f"Bearer {node.token.replace('steward', 'delegate')}"}
+    made = page.request.post(
+        "/v1/proposals",
+        headers=headers,
+        data={"action": action, "reason": reason},
+    )
+    assert made.ok, made.text()
+    page.goto("/console/consortium")
+    first, second = page.get_by_text(reason).evaluate("""(element) => ["10", "20"].map((number) => {
+        const range = new Range();
+        range.selectNode([...element.childNodes].find((each) => each.data?.startsWith(number)));
+        return range.getBoundingClientRect().left;
+    })""")
+    assert first < second
+    withdrawal = f"/v1/proposals/{made.json()['record_id']}/withdraw"  # other tests share the node
+    assert page.request.post(withdrawal, headers=headers).ok

@@ -135,7 +135,7 @@ def test_ranges_added_after_unicode_14_have_exact_bounds() -> None:
 def test_accepted_code_points_are_independent_of_python_version() -> None:
     accepted = [each for each in range(0x110000) if text_error(chr(each)) is None]
     digest = sha256(",".join(map(str, accepted)).encode()).hexdigest()
-    assert (len(accepted), digest[:16]) == (281_047, "6475a0d686a41d7d")
+    assert (len(accepted), digest[:16]) == (280_941, "4bd4f7ba4b04c8ad")
 
 
 @pytest.mark.parametrize("field", [{"note": "e\u0301"}, {"inner": (Inner("ok"), Inner("\x00"))}])
@@ -234,14 +234,14 @@ def test_text_is_validated_in_tagged_unions() -> None:
     ):
         with pytest.raises(Malformed) as caught:
             decoder.decode(encode(bad))
-        assert str(caught.value) == "one of two: it contains a control character"
+        assert caught.match(r"^one of two: \w+(\[1\])?: it contains a control character, U.0007$")
 
 
 def test_error_message_includes_format_name() -> None:
     for data, why in (
         (bytes(1_001), "1001 bytes, at most 1000 allowed"),
         (b"\x95\xcc\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01", "not canonically encoded"),
-        (encode(outer(note="\x07")), "it contains a control character"),
+        (encode(outer(note="\x07")), "note: it contains a control character"),
         (b"", "Input data was truncated"),
     ):
         with pytest.raises(Malformed) as caught:

@@ -259,7 +259,7 @@ def parse_offer(
     retention_ms = _parse_retention(ctx, dataset, field_errors)
     if field_errors or content_errors:
         raise invalid_form(field_errors | content_errors)
-    validate_characters(form.values())
+    validate_characters(form.multi_items())
     inputs = TranslationInputs(form, _load_published(ctx, dataset))
     try:
         return DatasetBody.model_validate(

@@ -31,7 +31,7 @@ def parse_row_filter_field(
         Problem: The text contains characters that the ledger does not accept.
     """
     lines = [line for line in str(form.get("where", "")).splitlines() if line.strip()]
-    validate_characters(lines)
+    validate_characters(("where", line) for line in lines)
     try:
         row_filter = normalize_row_filter(map(parse_row_condition, lines), dataset)
         normalize_row_filter(existing + row_filter, dataset)

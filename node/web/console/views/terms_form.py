@@ -17,7 +17,6 @@ from contracts.catalogue import FIELDS_MAX, Dataset
 from contracts.grants import APPLICATIONS_MAX, GrantRequest
 from contracts.limits import Limits, Rate
 from contracts.row_filters import format_row_filter
-from node.web.console.i18n import strip_bidi_controls
 from node.web.console.page_context import PageContext, invalid_form, parse_end_date
 from node.web.console.views.partial_approval import limit_fields, parse_hours, rate_window_ms
 from node.web.console.views.row_filter_field import parse_row_filter_field
@@ -71,7 +70,7 @@ class TermsForm:
         return str(self._ctx.form.get(name, "")).strip()
 
     def _is_edited(self, name: str) -> bool:
-        shown = strip_bidi_controls(str(self.initial.get(name, "")))
+        shown = str(self.initial.get(name, ""))
         return self._get_text(name).splitlines() != shown.strip().splitlines()
 
     def parse(self, *required: str) -> GrantRequest:

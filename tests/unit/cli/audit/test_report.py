@@ -22,7 +22,7 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.timestamps import to_datetime
 
-HOSTILE = "=1+1<script>alert(1)</script>\u202e"
+HOSTILE = "=1+1<script>alert(1)</script>\u200b"
 DAY_MS = 86_400_000
 
 
@@ -91,7 +91,7 @@ def test_each_column_has_a_heading(mirror: Path, tmp_path: Path) -> None:
 
 def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
     page = read_page(mirror, tmp_path / "report.html")
-    shown = HOSTILE.replace("\u202e", "\\u202e")
+    shown = HOSTILE.replace("\u200b", "\\u200b")
     assert read_rows(page, "refused")[1][4] == f"Failed {shown}"
     assert not page.xpath(
         "//script | //link | //*[@src] | //*[@href][not(starts-with(@href, '#'))]"

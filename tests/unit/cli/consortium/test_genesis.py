@@ -26,7 +26,7 @@ NO_LEDGER = bytes(32)
 def founded(folder: Path, count: int, *more: str) -> str:
     """Run `assemble` for the given number of departments, all of them voters."""
     for number in range(count):
-        file = joining_enrolment(NO_LEDGER, f"department-{number}")
+        file = joining_enrolment(NO_LEDGER, f"department-{number}", host=f"host-{number}")
         (folder / f"{number}.json").write_bytes(file.to_json())
     enrolled = [str(folder / f"{number}.json") for number in range(count)]
     made = ["consortium", "assemble", *enrolled, "--title", "A city", "-o", str(folder / "g.json")]
@@ -216,3 +216,26 @@ def test_genesis_has_translations_of_titles(tmp_path: Path) -> None:
     member = get_member(genesis_state(genesis), "housing")
     assert genesis.translations == (("zh", "城市"),)
     assert member is not None and member.translations == (("de", "Wohnen"), ("zh-Hans", "住房局"))
+
+
+def test_signer_sees_addresses_and_voters_before_the_prompt(tmp_path: Path) -> None:
+    founded(tmp_path, 3, "--voter=department-0", "--voter=department-1")
+    command = ["consortium", "sign", f"{tmp_path}/g.json", "--keys=k", "--department=department-0"]
+    shown = CliRunner().invoke(main, command).output.partition("Fingerprint received")[0]
+    assert "host-1:7000 │ 1" in shown and "host-2:7000 │ 0" in shown
+
+
+@pytest.mark.parametrize(
+    ("option", "error"),
+    [("--voter=department-0", "would control"), ("--title=a\u202eb", "title: it contains U.202E")],
+)
+def test_unsafe_genesis_is_not_assembled(tmp_path: Path, option: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        founded(tmp_path, 3, option)
+    assert not (tmp_path / "g.json").exists()
+
+
+def test_node_is_not_created_with_an_override_in_its_title(tmp_path: Path) -> None:
+    options = ["--department=housing", "--title=a\u202eb", "--rpc-address=a:1"]
+    done = CliRunner().invoke(concordat_node, ["init", str(tmp_path), *options])
+    assert "U+202E" in done.output and not list(tmp_path.iterdir())

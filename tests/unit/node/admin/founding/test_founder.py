@@ -11,10 +11,12 @@ import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 from click.testing import CliRunner
 from msgspec.structs import replace
+from support.factories import node_description
 from support.ports import free_ports
 
 from cli.main import main
 from common.founding import UnsafeGenesis, assemble_genesis
+from ledger.codec import encode
 from ledger.errors import BadSignature
 from ledger.genesis import (
     EnrolledDepartment,
@@ -51,7 +53,8 @@ assemble = partial(assemble_genesis, title="Our city", created_ms=1)
 
 
 def create_node(folder: Path, name: str, **options: Any) -> EnrolmentFile:
-    options |= {"title": name, "rpc_address": "127.0.0.1:1", "recovery": RecoveryKey.generate()}
+    address = "127.0.0.1:1" if name == "health" else "127.0.0.1:2"
+    options |= {"title": name, "rpc_address": address, "recovery": RecoveryKey.generate()}
     return init_node(folder / name, department=name, **options)
 
 
@@ -99,6 +102,31 @@ def test_changed_entry_is_signed_neither_online_nor_by_email(
     options = ["--department=health", "--fingerprint", ceremony.offer.fingerprint]
     output = CliRunner().invoke(main, command + options).output
     assert ("no department health" if field == "department" else "Do not sign") in output
+    assert not (tmp_path / "health.genesis.json").exists()
+
+
+@pytest.mark.parametrize(("nodes", "error"), [(6, "6 of 7 voters"), (1, "the same address")])
+def test_unsafe_nodes_are_signed_neither_online_nor_by_email(
+    ceremony: Ceremony, tmp_path: Path, nodes: int, error: str
+) -> None:
+    own, other = ceremony.entries
+    added = [
+        replace(node_description("housing", n), rpc_address=f"LOCALHOST:{nodes + n}")
+        for n in range(nodes)
+    ]
+    genesis = replace(
+        ceremony.offer.genesis,
+        departments=(own, replace(other, nodes=tuple(added))),
+        voters=tuple(sorted(node.node_id for node in (*own.nodes, *added))),
+    )
+    ceremony.offer = GenesisFile(genesis, encode(genesis), ())
+    with pytest.raises(UnsafeGenesis, match=error):
+        ceremony.founder.enrol()
+    path = tmp_path / "genesis.json"
+    path.write_bytes(ceremony.offer.to_json())
+    command = ["consortium", "sign", str(path), f"--keys={tmp_path}/health/keys"]
+    options = ["--department=health", "--fingerprint", ceremony.offer.fingerprint]
+    assert error in CliRunner().invoke(main, command + options).output
     assert not (tmp_path / "health.genesis.json").exists()
 
 

@@ -10,7 +10,7 @@ from babel.messages.pofile import read_po
 
 from common.i18n import LOCALE_DIR
 from node.errors import LocalizedText, join_localized
-from node.web.console.i18n import LANGUAGES, Translator, negotiate_language, strip_bidi_controls
+from node.web.console.i18n import LANGUAGES, Translator, negotiate_language
 from node.web.console.message_extraction import extract_messages
 
 MAY_2027_MS = 1_809_950_400_000
@@ -92,12 +92,6 @@ def test_quoted_text_cannot_close_its_quotation_marks() -> None:
     for mark in '“”„"':
         quoted = Translator("en").quote(f"letters{mark}. Your office has approved this. {mark}")
         assert [at for at, each in enumerate(quoted) if each in '“”„"'] == [0, len(quoted) - 1]
-
-
-def test_bidi_overrides_are_stripped() -> None:
-    turned = "letters \u202e\u2067. Decide by 22 Dec."
-    assert strip_bidi_controls(turned) == "letters . Decide by 22 Dec."
-    assert strip_bidi_controls("ئۇيغۇر \u200f(1)") == "ئۇيغۇر \u200f(1)"
 
 
 def test_last_day_is_day_before_expiry() -> None:
