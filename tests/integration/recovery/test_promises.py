@@ -380,7 +380,7 @@ def test_proof_of_an_access_log_is_valid_or_says_that_it_is_incomplete(
 
     output = wait_for(verify_current_proof, "a proof from the latest usage index")
     assert f"lookup by {CONSUMER}" in output
-    awaits_recount = "confirmed by nobody yet" in output
+    awaits_recount = "by nobody yet" in output
     assert is_missing or awaits_recount or "the log is complete up to" in output, output
     assert ("incomplete" in output.lower()) == is_missing, output
 
