@@ -125,6 +125,7 @@ def prove(
     if party_url and is_live(target) and target.rstrip("/") != party_url.rstrip("/"):
         raise click.UsageError("both nodes would receive the token: use a mirror as TARGET")
     check_path_is_free(path)
+    party = connect(party_url, token) if party_url else None
     self_test()
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     if kind == "bundle" and is_live(target):
@@ -142,8 +143,8 @@ def prove(
         if kind == "bundle":
             receipts = prover.find_receipts(values[0])
             supplied = None
-            if party_url:
-                supplied = _fetch_bundle(connect(party_url, token), values[0], reason)
+            if party is not None:
+                supplied = _fetch_bundle(party, values[0], reason)
             elif is_live(target):
                 supplied = _fetch_if_provider(connect(target, token), values[0], receipts)
             proofs = _prove_bundles(prover, values[0], receipts, supplied)
