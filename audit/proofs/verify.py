@@ -44,7 +44,8 @@ from audit.proofs.format import (
 )
 from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
-from contracts.exchanges import EXTERNAL_ID_SUFFIX, Receipt, ReceiptLine, Receipts, parse_item
+from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
+from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant
 from contracts.row_filters import format_row_filter
 from contracts.state import (

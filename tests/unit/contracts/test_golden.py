@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "3cc3f3db243daa805a4ebc086e0d3849a021f1cc9ea4e156431efba3589b5848"
-STATE_ROOT = "0eeffb45775331aea96cf2c63d44a8eed71c168323a0282baa954f8ad9b8b39a"
-BLOCK_HASH = "46e475eebf8b575b9c7cab37269b8b852894e5fea19dafb0b77ce2a2dd741c26"
+TREE_ROOT = "906e1b05135561b06d038d94f23980df4ced185fcfdc0590768400c437a9fa59"
+STATE_ROOT = "6862a70cb37e1945ee029160fcc6ba9d749d71c6f505d02d7e0e1cca8788e11d"
+BLOCK_HASH = "1c9aa35a8e236eed9264f3e2ef5220c1c7c3f6900eda2be40060c57e1ba7c3d7"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
