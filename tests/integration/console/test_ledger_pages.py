@@ -85,7 +85,7 @@ def test_block_and_record_show_their_links_and_signatures_but_no_openings(tmp_pa
             assert block["hash"] in page.text and previous["hash"] in page.text
             text = (await visit(f"/console/ledger/records/{record_id[:16]}")).text
         for value in (record["summary"], record["signature"], record["key"], exchange_id):
-            assert value in text
+            assert value in re.sub("<[^>]+>", "", text)
         assert "SYN-0001" not in text
 
     run(tmp_path, scenario)

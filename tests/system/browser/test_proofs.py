@@ -134,7 +134,7 @@ def test_seal_rejects_proof_of_another_exchange(
     with Client(node.url, node.token, genesis=node.genesis) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="P-3", query=ADA)
     page = open_signed_in(browser, node, "steward")
-    other = proofs["recorded a receipt"]
+    other = proofs["states that it received"]
     page.route("**/v1/records/*/proof*", lambda route: route.fulfill(body=other))
     page.goto("/console/exchange")
     page.get_by_label("Case number").fill("P-3")

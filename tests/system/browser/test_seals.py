@@ -1,11 +1,14 @@
 """Whatever is edited in a node's store fails a page's seal, or is marked as unverified."""
 
 import asyncio
+import json
 import re
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from unittest.mock import AsyncMock
 
 import lxml.html
 import msgspec
@@ -15,8 +18,10 @@ from support import id_tokens
 from support.console_client import ConsoleClient, console_session
 from support.grant_variants import FIELD_PATHS, build_full_request, build_variants
 from support.grants import grant_seen_by
-from support.node_pair import Pair, catch_up, create_grant, exchange_for_case, run
+from support.node_pair import PURPOSE, Pair, catch_up, create_grant, exchange_for_case, run
 from support.paths import PROJECT
+from support.subject_portal import Browsers, enable_portal
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.governance import Propose
 from contracts.grants import GrantAmend, GrantApprove, PartialApproval
@@ -26,6 +31,9 @@ from contracts.state import grant_events_list, grant_key
 from ledger import store_keys
 from ledger.codec import encode
 from node.admin.dev import _submit
+from node.gateway.exchange.consumer.client import DataRequest
+from node.privacy.oidc import issuer_keys
+from node.privacy.usage_index import indexer
 from node.replication.storage.leveldb import Snapshot
 from system.browser.helpers import expect
 
@@ -268,3 +276,44 @@ def test_missing_proof_is_a_failure(site: Site, page: "Page", url: str, status: 
     )
     page.goto(site.path("approval"))
     expect_failure(page)
+
+
+def test_my_data_verifies_folded_accesses_and_the_terms_of_a_notice(
+    page: "Page", tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files: dict[str, str] = {}
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        row_filter = (RowCondition("born", ">=", ("1900-01-01",)),)
+        grant_id = await create_grant(pair, disclosure="folded", row_filter=row_filter)
+        await catch_up(pair)
+        export = DataRequest(grant_id, PURPOSE, "copy", {"all": True}, None, "tester")
+        (await pair.consumer.consumer.exchange(export, timeout_s=10.0)).close()
+        for case in ("C-1", "C-2"):
+            await exchange_for_case(pair, "SYN-0001", case=case, by=grant_id)
+        await publish_index(pair)
+        async with Browsers(pair, monkeypatch).sign_in("SYN-0001") as client:
+            files["/my-data"] = (await client.get("/my-data")).text
+            [proof] = lxml.html.fromstring(files["/my-data"]).xpath("//@data-list")
+            for path in (proof, "/verify/genesis.json", "/verify/voters.json"):
+                files[path] = (await client.get(path)).text
+
+    def replay(route: "Route") -> None:
+        route.fulfill(body=files[route.request.url.removeprefix(ORIGIN)], content_type="text/html")
+
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
+    keys = id_tokens.public_keys(*id_tokens.KEYS.values())
+    monkeypatch.setattr(issuer_keys, "fetch_keys", AsyncMock(return_value=keys))
+    with ThreadPoolExecutor() as pool:
+        pool.submit(run, tmp_path, scenario, settings=EVERY_SECOND).result()
+    page.route(lambda url: url.removeprefix(ORIGIN) in files, replay)
+    page.goto("/my-data")
+    expect(page.locator("#check > :visible")).to_contain_text("Verified by your browser")
+    genuine = files["/my-data"]
+    [claims] = re.findall("data-notice='([^']+)'", genuine)
+    for term in ("consumer", "purpose", "description", "fields", "row_filter"):
+        assert term in json.loads(claims)
+        files["/my-data"] = genuine.replace(claims, json.dumps(json.loads(claims) | {term: []}))
+        page.reload()
+        expect(page.locator("[data-state=invalid]")).to_be_visible()
