@@ -286,11 +286,9 @@ def _propose_file(
 
     prompter = Prompter(yes or not output.is_table)
     if offer_path is None:
-        config_path, file = file_source.become_owner_of_source(config_path, file)
+        config_path, file = file_source.become_node_owner(config_path, file)
     else:
-        config_path, file, offer_path = file_source.become_owner_of_source(
-            config_path, file, offer_path
-        )
+        config_path, file, offer_path = file_source.become_node_owner(config_path, file, offer_path)
     config = file_source.load_node_config(config_path, client)
     given = settings | {"dataset": file_source.choose_name(file.stem, name, prompter)}
     plan = file_source.plan_source(file, config, given, prompter, show=output.is_table)

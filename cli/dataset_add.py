@@ -139,11 +139,11 @@ def dataset_add(
     concordat dataset add trees.csv --yes --classification public --sharing open
     """
     from cli.database_source import is_sqlite, plan_table  # imports DuckDB
-    from cli.file_source import become_owner_of_source, choose_name, load_node_config, plan_source
+    from cli.file_source import become_node_owner, choose_name, load_node_config, plan_source
 
     client, prompter = connect(url, token), Prompter(yes)
     if isinstance(source, Path):
-        config_path, source = become_owner_of_source(config_path, source)
+        config_path, source = become_node_owner(config_path, source)
     config = load_node_config(config_path, client)
     settings |= {key: terms[key] for key in ("table", "schema", "allow_row_security") if terms[key]}
 

@@ -108,7 +108,7 @@ def dataset_add_service(
         return
     config_path = options["config_path"]
     if bundle.file is not None:
-        config_path, served = file_source.become_owner_of_source(config_path, bundle.file)
+        config_path, served = file_source.become_node_owner(config_path, bundle.file)
         bundle = replace(bundle, file=served)
     config = file_source.load_node_config(config_path, client)
     with output.previewing():

@@ -70,7 +70,7 @@ def load_node_config(path: Path | None, client: Client | None) -> Config:
     return config
 
 
-def become_owner_of_source(config_path: Path | None, file: Path, *outputs: Path) -> list[Path]:
+def become_node_owner(config_path: Path | None, file: Path, *outputs: Path) -> list[Path]:
     """Call `become_owner` with these paths, and return its result.
 
     Raises:

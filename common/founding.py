@@ -55,7 +55,7 @@ class ControlledVoters(UnsafeGenesis):
 
     remedy = (
         "Do not sign it. Its author must create one in which more departments vote, or in which "
-        "each has the same number of voters."
+        "each has the same number of voters. Further nodes can be admitted later."
     )
 
 

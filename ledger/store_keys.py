@@ -89,7 +89,7 @@ EVIDENCE = b"x"
 # A *mark* is one entry of the node's local metadata.
 
 FORMAT_MARK = MARK + b"format"
-"""The version of this key layout: `concordat-store/9`."""
+"""The version of this key layout: `concordat-store/10`."""
 
 GENESIS_MARK = MARK + b"genesis"
 """The encoded genesis, which identifies the ledger that the store belongs to."""

@@ -106,16 +106,16 @@ def _describe_keys(facts: Facts) -> Iterator[str]:
         if key is None:
             continue
         owner = provider if part == "receipt" else consumer
-        subject = f"The ledger shows that the key of {owner} that signed the {part}"
+        subject = f"The ledger lists the key of {owner} that signed the {part}"
         if key["host"]:
-            yield f"{subject} was held by its host, {key['host']}."
+            yield f"{subject} as held by its host, {key['host']}."
         if key["revoked_height"] is not None:
             yield (
-                f"{subject} was revoked at height {key['revoked_height']}. The receipt is at "
+                f"{subject} as revoked at height {key['revoked_height']}. The receipt is at "
                 f"height {facts['height']}."
             )
         if part != "receipt" and not key["binds_consumer"]:
-            yield f"So that signature is only the word of {provider}."
+            yield f"So that signature adds nothing to the word of {provider}."
 
 
 def _describe_request(facts: Facts) -> Iterator[str]:

@@ -73,7 +73,8 @@ class TrustedCheckpointStore:
         return self._read(ledger_id)[1]
 
     def _read(self, ledger_id: bytes) -> tuple[Anchor | None, bytes | None]:
-        if not os.path.isdir(self._directory):  # a service user may have no access to HOME
+        is_default = not os.environ.get("CONCORDAT_AUDIT_STATE_DIR")
+        if is_default and not os.path.isdir(self._directory):  # a service user may have no HOME
             return None, None
         path = self.get_path(ledger_id)
         try:

@@ -48,15 +48,6 @@ LEVELS = ("structure", "signatures", "full")
         "checkpoint."
     ),
 )
-@click.option(
-    "--state-dir",
-    type=click.Path(path_type=Path, file_okay=False),
-    default=None,
-    help=(
-        "Directory of trusted checkpoints. Default: the user's state directory. [env: "
-        "CONCORDAT_AUDIT_STATE_DIR]"
-    ),
-)
 @click.option("--no-state", is_flag=True, help="Ignore the saved trust anchor, and save none.")
 @click.option(
     "--dask",
@@ -73,7 +64,6 @@ def verify(
     target: str | None,
     genesis_path: Path | None,
     level: Level,
-    state_dir: Path | None,
     no_state: bool,
     dask: str | None,
     token: str | None,
@@ -87,7 +77,8 @@ def verify(
     The command saves the last verified checkpoint of each ledger and rejects a ledger that
     conflicts with it. A copy that ends before it is reported as older, and is unconfirmed (exit
     code 4) if the voters have changed since. Without `concordat login --voters`, the first audit
-    trusts only the genesis, and the keys of former voters can forge a whole ledger.
+    trusts only the genesis, and the keys of former voters can forge a whole ledger. The trust
+    anchor is kept in your state directory, or in CONCORDAT_AUDIT_STATE_DIR.
 
     If GENESIS belongs to a successor of the
     ledger in TARGET, the command lists the records that were certified in TARGET after the
@@ -100,7 +91,7 @@ def verify(
     self_test()
     target, genesis = resolve_target(target), require_genesis(genesis_path)
     token = load_credentials(target, token)
-    checkpoint_store = TrustedCheckpointStore(state_dir)
+    checkpoint_store = TrustedCheckpointStore()
     trusted = None if no_state else checkpoint_store.load_newest_anchor(genesis)
     with LevelDbScratchStore() as scratch, open_ledger(target, token) as source:
         if isinstance(source, DirectorySource) and source.directory != Path(target):

@@ -1,6 +1,7 @@
 """The demo's scenes, in order. Each prints its docstring as a title and checks its own results."""
 
 import json
+import os
 import shutil
 import signal
 import subprocess
@@ -520,11 +521,8 @@ def _audit_copy(
     Args:
         checkpoint_dir: Name of the directory for the trusted checkpoint, or None to use none.
     """
-    options = (
-        ("--no-state",)
-        if checkpoint_dir is None
-        else ("--state-dir", str(story.cluster.folder / checkpoint_dir))
-    )
+    options = ("--no-state",) if checkpoint_dir is None else ()
+    state = str(story.cluster.folder / (checkpoint_dir or ""))
     process = subprocess.run(  # noqa: S603 - our own command
         build_command(
             "concordat",
@@ -532,6 +530,7 @@ def _audit_copy(
             *("--format", "json"),
             *options,
         ),
+        env=os.environ | {"CONCORDAT_AUDIT_STATE_DIR": state},
         capture_output=True,
         text=True,
         check=False,

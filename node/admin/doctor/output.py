@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from common.terminal import WIDTH_MAX, format_labelled
+from contracts.text_formatting import is_printable
 from node.web.health.checks import (
     STATES,
     HealthCheck,
@@ -21,7 +22,7 @@ def format_checks(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> s
     lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]
 
     def add_line(state: str, name: str, text: str) -> None:
-        text = "".join(char if char.isprintable() else " " for char in text)  # untrusted input
+        text = "".join(char if is_printable(char) else " " for char in text)  # untrusted input
         prefix = f"{state:8} {name:14} "
         has_sql = text.endswith(";")  # a line break inside a quoted name would change it
         lines.append(prefix + text if has_sql else format_labelled(prefix, text, width))

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from contracts.text_formatting import is_printable
 from node.gateway.protocols.xml import Element, InvalidXml, get_children, get_local_name, read_text
 
 _XROAD = "{http://x-road.eu/xsd/xroad.xsd}"
@@ -47,7 +48,7 @@ def read_xroad_header(envelope: Element, blocks: list[Element]) -> XRoadHeader |
         for name in ("id", "issue", "userId")
         if (block := _find_block(envelope, blocks, name)) is not None
     }
-    if any(len(text) > _TEXT_LENGTH_MAX or not text.isprintable() for text in texts.values()):
+    if any(len(text) > _TEXT_LENGTH_MAX or not is_printable(text) for text in texts.values()):
         raise InvalidXml(f"id, issue and userId may have {_TEXT_LENGTH_MAX} printable characters")
     caller = _read_codes(client, required=_MEMBER, optional=("subsystemCode",))
     callee = _read_codes(

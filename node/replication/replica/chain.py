@@ -128,7 +128,7 @@ class DirtyPages:
         self._flushed_height = height
 
 
-STORE_NAME, STORE_VERSION = b"concordat-store/", 9
+STORE_NAME, STORE_VERSION = b"concordat-store/", 10
 """The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
 
 

@@ -26,6 +26,7 @@ from contracts.calendars import DAY_MS
 from contracts.consortium import get_active_departments
 from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, get_next_action
+from contracts.text_formatting import is_printable
 from ledger.quotas import select_fairly
 from node.alarms import Alarm
 from node.config import split_email_addresses
@@ -218,7 +219,7 @@ def _truncate(line: str, length_max: int) -> str:
 
 
 def _sanitize_line(text: str) -> str:
-    line = "".join(character if character.isprintable() else " " for character in text)
+    line = "".join(character if is_printable(character) else " " for character in text)
     return " ".join(LINK_BREAKS.sub(" ", line).split())
 
 

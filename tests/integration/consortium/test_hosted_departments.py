@@ -239,7 +239,7 @@ def test_evidence_names_the_host_that_signed_a_request(cluster: Cluster) -> None
         bundle = cluster[provider].client("auditor").request("GET", path).content
         [verdict] = check_bundles(genesis, bundle)
         assert verdict is not None
-        assert f"signed the request was held by its host, {HOST}" in verdict.text
+        assert f"signed the request as held by its host, {HOST}" in verdict.text
         assert verdict.facts["is_request_proven"] is is_proven
 
 

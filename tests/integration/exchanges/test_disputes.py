@@ -98,6 +98,7 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
             await prove(pair, real, url, paths[1], f"--openings-from={url}")
             said = await prove(pair, pair.receipts()[-1].exchange_id, url, paths[2])
             assert "lacks the consumer's signature" in said
+            assert "the request's signature does not match the receipt" in said
         verdicts = check_bundles(pair.provider.node.genesis, *map(Path.read_bytes, paths))
         proven = [each and each.facts["is_request_proven"] for each in verdicts]
         assert proven == [True, True, False]

@@ -54,6 +54,15 @@ def deny_request_after_moving_to_the_provider(ledger: BundleLedger) -> bytes:
     return ledger.prove(exchange, signature=signature)
 
 
+def acknowledge_in_the_name_of_the_provider(ledger: BundleLedger) -> bytes:
+    """The consumer declares that the provider holds a key, which it uses itself."""
+    exchange = ledger.exchange("A-1")
+    signature = ledger.sign(exchange.summary)
+    ledger.add_key("housing", host="health")
+    ledger.acknowledge(exchange)
+    return ledger.prove(exchange, signature=signature)
+
+
 def invent_request(ledger: BundleLedger) -> bytes:
     return ledger.prove(ledger.exchange("private curiosity"))
 
@@ -117,13 +126,14 @@ PROVEN, UNPROVEN, INVALID = "proven", "unproven", "invalid"
     ("dispute", "expected", "words"),
     [
         (deny_request, PROVEN, "Not disclosed in this file: case, official, query"),
-        (deny_request_after_rotation, PROVEN, "signed the request was revoked at height"),
+        (deny_request_after_rotation, PROVEN, "signed the request as revoked at height"),
         (deny_request_through_former_host, PROVEN, "held by its host, civil-affairs"),
         (deny_request_after_moving_to_the_provider, PROVEN, "housing states that the case is"),
+        (acknowledge_in_the_name_of_the_provider, PROVEN, "acknowledgement as held by its host"),
         (invent_request, UNPROVEN, 'health states that the case is "private curiosity"'),
-        (sign_with_discarded_key, UNPROVEN, "only the word of health"),
+        (sign_with_discarded_key, UNPROVEN, "adds nothing to the word of health"),
         (sign_and_acknowledge_as_host, UNPROVEN, "held by its host, health"),
-        (sign_and_acknowledge_as_host_of_both, UNPROVEN, "only the word of health"),
+        (sign_and_acknowledge_as_host_of_both, UNPROVEN, "adds nothing to the word of health"),
         (sign_with_own_key, INVALID, ""),
         (sign_with_unknown_key, INVALID, ""),
         (sign_with_later_key, INVALID, ""),

@@ -299,13 +299,15 @@ main()
 """Runs the command with a file size limit of 100 bytes once it starts writing its output."""
 
 
-def test_unwritable_output_is_reported_and_existing_files_are_preserved(case: Case) -> None:
+def test_unwritable_output_is_reported_and_existing_files_are_preserved(
+    case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
     below_a_file = f"{case.genesis}/x"
-    for words in (
-        ["prove", "voters", case.data, "-o", below_a_file],
-        ["verify", case.data, "--state-dir", below_a_file],
-    ):
-        done = case.audit(*words)
+    results = [case.audit("prove", "voters", case.data, "-o", below_a_file)]
+    with monkeypatch.context() as patch:
+        patch.setenv("CONCORDAT_AUDIT_STATE_DIR", below_a_file)
+        results.append(case.audit("verify", case.data))
+    for done in results:
         assert done.exit_code == 3 and isinstance(done.exception, SystemExit), done.output
         assert "what to do: " in done.output
     for words in (["prove", "voters", case.data, "-o", case.genesis],):

@@ -49,8 +49,8 @@ def branch() -> Branch:
 def run(branch: Branch, target: str, folder: Path, memory: str, *more: str) -> Result:
     genesis = folder / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
-    trusted = ["--genesis", str(genesis), "--state-dir", str(folder / memory)]
-    return CliRunner().invoke(main, ["audit", "verify", target, *trusted, *more])
+    runner = CliRunner(env={"CONCORDAT_AUDIT_STATE_DIR": str(folder / memory)})
+    return runner.invoke(main, ["audit", "verify", target, "--genesis", str(genesis), *more])
 
 
 @pytest.mark.parametrize("has_same_voters", [True, False])
@@ -121,7 +121,11 @@ def test_steps_skipped_by_level_are_not_reported_missing(branch: Branch, tmp_pat
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     words = ["audit", "verify", data, "--genesis", str(genesis), "--level", "structure"]
-    said = CliRunner().invoke(main, [*words, "--state-dir", str(tmp_path / "mine")]).output
+    said = (
+        CliRunner()
+        .invoke(main, words, env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "mine")})
+        .output
+    )
     assert "not checked at this level" in said and "not available from this source" not in said
 
 

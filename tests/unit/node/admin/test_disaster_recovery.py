@@ -106,7 +106,9 @@ def test_node_migrates_to_successor_ledger_and_imports_old_blocks(tmp_path: Path
         ["--no-state"],
         [],
     ):
-        done = CliRunner().invoke(concordat, [*verify, *more, f"--state-dir={tmp_path / 'seen'}"])
+        done = CliRunner().invoke(
+            concordat, [*verify, *more], env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "seen")}
+        )
         assert done.exit_code == 0, done.output
     sync = ["audit", "sync", *verify[2:], "--mirror", str(tmp_path / "mirror")]
     for _ in range(2):
