@@ -291,6 +291,8 @@ def prefer_context(ctx: click.Context, option: click.Parameter, value: Any) -> A
     is_variable = ctx.get_parameter_source(option.name) is ParameterSource.ENVIRONMENT
     if is_variable and contexts.get_requested_name() is not None:
         return () if option.multiple else None
+    if is_variable and option.envvar == "CONCORDAT_TOKEN":
+        ctx.meta["environment_token"] = os.environ["CONCORDAT_TOKEN"]
     return value
 
 
@@ -339,11 +341,21 @@ def find_ca(url: str) -> str | None:
 def load_credentials(target: str, token: str | None) -> str | None:
     """Trust the CA that was saved for a URL, and return `token` or else the one saved for it.
 
-    Only this function hands out saved tokens, so none can reach another URL.
+    Only this function hands out saved tokens, so none can reach another URL. Nor can the token in
+    CONCORDAT_TOKEN, if CONCORDAT_URL names its node.
     """
     if target.startswith("https://"):
         trust_ca(target, find_ca(target))
-    if token is not None or not target.startswith(("http://", "https://")):
+    if not target.startswith(("http://", "https://")):
+        return token
+    if token is not None:
+        issuer = os.environ.get("CONCORDAT_URL") or target
+        is_variable = token == click.get_current_context().meta.get("environment_token")
+        if is_variable and issuer.rstrip("/") != target.rstrip("/"):
+            raise click.UsageError(
+                f"the token in CONCORDAT_TOKEN is for CONCORDAT_URL, and is not sent to {target}. "
+                "Pass that node's token with --token"
+            )
         return token
     context = contexts.find_for_url(target)
     return None if context is None else context.token

@@ -80,7 +80,9 @@ def login(
 def _prompt_for_token() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Token", hide_input=True, err=True)).strip()
-    return sys.stdin.read().strip()
+    if token := sys.stdin.read().strip():
+        return token
+    raise CommandError("no token was given", "Pass --token, or send the token to standard input.")
 
 
 def _check_genesis(name: str, saved: contexts.SavedContext, ledger_id: str) -> str | None:

@@ -249,6 +249,7 @@ def format_option(command: Callable[..., Any]) -> Callable[..., Any]:
         # Opened first, so that an unwritable path stops the command before it changes anything.
         with nullcontext() if path is None else open_output_file(path) as file:
             meta = click.get_current_context().meta
+            meta["has_result_file"] = path is not None
             output = meta["output"] = Output("json" if meta.get("is_json") else output_format, file)
             try:
                 command(*arguments, output=output, **options)

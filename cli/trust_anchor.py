@@ -51,6 +51,9 @@ def save_voter_chain(genesis: GenesisFile, chain: bytes, client: Client) -> None
             f"{store.get_path(ledger_id)} elsewhere as evidence, and log in again.",
             exit_code=ExitCode.UNCONFIRMED,
         )
+    if saved is not None and anchor.height >= saved.height:
+        # Former voters can append their own blocks to the genuine history.
+        confirm_source("--voters", genesis, chain)
     if anchor.height >= TrustRoot(genesis, store.load_chain(ledger_id)).anchor.height:
         store.save(anchor, chain)
 

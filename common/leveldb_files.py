@@ -16,9 +16,9 @@ LevelDB ignores files that the manifest does not reference (`LOG`, `LOG.old`, `L
 tables and logs), so changes to them have no effect.
 """
 
+import errno
 import os
 import re
-import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -81,6 +81,7 @@ class LiveFiles:
     tables: dict[int, int] = field(default_factory=dict)
     log_number: int = 0
     previous_log_number: int = 0
+    next_file_number: int = 0
 
 
 def find_corruptions(directory: Path) -> Iterator[Corruption]:
@@ -125,12 +126,13 @@ def delete_unreferenced_tables(copy: Path) -> None:
 
     A running node may have written them after the manifest was copied. LevelDB reuses their file
     numbers when it opens the copy, and if they are hard links, it would overwrite the original
-    store's tables.
+    store's tables. So it would if a forged manifest listed a number that is not yet assigned.
 
     Raises:
         OSError: A file cannot be read or deleted.
     """
-    live = read_live_files(copy).tables
+    files = read_live_files(copy)
+    live = {number for number in files.tables if number < files.next_file_number}
     for path in copy.iterdir():
         if path.suffix in (".ldb", ".sst") and not (
             _is_number(path.stem) and int(path.stem) in live
@@ -239,6 +241,8 @@ def _apply_edit(record: bytes, live: LiveFiles) -> None:
                 live.log_number = value
             elif tag == _PREVIOUS_LOG_NUMBER:
                 live.previous_log_number = value
+            elif tag == _NEXT_FILE_NUMBER:
+                live.next_file_number = value
         elif tag == _COMPARATOR:
             _, position = _read_string(record, position)
         elif tag == _COMPACT_POINTER:
@@ -382,19 +386,27 @@ def _masked_crc32c(content: bytes) -> int:
 
 
 def copy_store(directory: Path, copy: Path) -> None:
-    """Copy a closed store into an empty directory. The copy can be written to."""
+    """Copy a closed store into an empty directory. The copy can be written to.
+
+    Raises:
+        UnsafeFile: The store's owner has put a symbolic link or a device in place of a file.
+        OSError: A file cannot be read or written.
+    """
     for path in directory.iterdir():
         if path.is_symlink():
             continue  # it could point to any file or device on the auditor's machine
         if path.suffix in (".ldb", ".sst"):
             _link_or_copy(path, copy / path.name)
         elif path.is_file() and path.name not in ("LOCK", "LOG", "LOG.old"):
-            shutil.copyfile(path, copy / path.name)
+            (copy / path.name).write_bytes(read_regular_file(path, FILE_BYTES_MAX))
     delete_unreferenced_tables(copy)
 
 
 def _link_or_copy(path: Path, target: Path) -> None:
     try:
-        os.link(path, target)
+        os.link(path, target, follow_symlinks=False)
     except OSError:
-        shutil.copyfile(path, target)
+        target.write_bytes(read_regular_file(path, FILE_BYTES_MAX))
+    # The copy is checked, because the store's owner can replace the original at any time.
+    if target.is_symlink() or not target.is_file():
+        raise UnsafeFile(errno.EINVAL, f"{path.name} is not a regular file")

@@ -409,6 +409,12 @@ def get_record_key(view: View, key: PublicKey) -> KeyState | None:
     return read(view, record_key_key(key), _KEY)
 
 
+def get_key_host(view: View, key: PublicKey) -> str | None:
+    """Return the host to which a record key was delegated, even if it is revoked, or None."""
+    key_state = get_record_key(view, key)
+    return None if key_state is None else key_state.host
+
+
 def parse_member(value: bytes) -> Member:
     """Decode a department's state value. Raises Malformed if it is invalid."""
     return _MEMBER.decode(value)

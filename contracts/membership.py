@@ -614,7 +614,7 @@ def add_key(
     assert owner is not None
     if len(owner.record_keys) >= DEPARTMENT_KEYS_MAX:
         return Refusal("limit-reached", f"{name} has {DEPARTMENT_KEYS_MAX} record keys")
-    key_state = KeyState(name, holder, context.height, host=host)
+    key_state = KeyState(name, holder, context.height, host=None if host == name else host)
     context.state.put(record_key_key(key), encode(key_state))
     if host is not None:
         return _set_host(context, name, Host(host, key))

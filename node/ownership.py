@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import click
+
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
 
@@ -45,12 +47,20 @@ def become_owner(node: Path, *others: Path) -> list[Path]:
     Raises:
         ConfigInvalid: Several users can change the node.
         Unavailable: The owner cannot read this program's own files.
+        click.UsageError: The command has already opened a file for its result.
         OSError: A path cannot be resolved.
     """
     paths = [node, *others]
     owner = _find_owner(node) if os.geteuid() == 0 else None
     if owner is None:
         return paths
+    command = click.get_current_context(silent=True)
+    if command is not None and command.meta.get("has_result_file"):
+        # Root has opened a temporary file, which the owner could not move into place.
+        raise click.UsageError(
+            "this command continues as the node's user, so root cannot use --output. Redirect "
+            "standard output instead"
+        )
     forms = [(path.absolute(), Path(os.path.realpath(path))) for path in paths]
     _switch_user(owner)
     # Links are kept where the owner can follow them, because their targets may change later.

@@ -16,6 +16,7 @@ from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
 from contracts.catalogue import parse_dataset
+from contracts.consortium import get_key_host
 from contracts.coverage import find_uncovered, is_searched
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
 from contracts.periods import Period, get_cutoff_ms, get_provider_periods
@@ -34,7 +35,8 @@ from contracts.usage_index_proofs import (
 )
 from contracts.vocabularies import term_title
 from ledger.errors import LedgerError, ProofMismatch
-from ledger.store_keys import find_record, prefix_end, state_key
+from ledger.records import parse_leaf
+from ledger.store_keys import find_record, prefix_end, read_leaf, state_key
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 
@@ -42,6 +44,8 @@ Evidence = Literal["proven", "stated", "everybody"]
 
 UNACKNOWLEDGED = "no acknowledgement"
 """The remark on an exchange for which the mirror has only the provider's records."""
+
+REPEATED = "the acknowledgement may be for another receipt with the same ID"
 
 _SYNC_REMEDY = "run `concordat audit sync` and ask again"
 
@@ -55,8 +59,13 @@ _EXPORTS_SQL = """
     WHERE mode = 'export'
 """
 _OUTCOMES_SQL = """
-    SELECT grant_id, exchange_id, kind, delivered_bytes FROM outcomes
+    SELECT grant_id, exchange_id, kind, delivered_bytes, record_id FROM outcomes
     WHERE kind <> 'denial' AND exchange_id IN (SELECT unnest(string_split($ids, ',')))
+"""
+_REPEATED_SQL = """
+    SELECT grant_id, exchange_id FROM receipts
+    WHERE exchange_id IN (SELECT unnest(string_split($ids, ',')))
+    GROUP BY grant_id, exchange_id HAVING count(*) > 1
 """
 
 
@@ -194,19 +203,30 @@ class SubjectAudit:
         rows.sort(key=lambda row: row.time_ms or 0)
         ids = ",".join(row.exchange_id or "" for row in rows)
         outcomes = self._mirror.database.query(_OUTCOMES_SQL, {"ids": ids}).rows
-        acknowledged, voided = set(), {}
-        for grant_id, exchange_id, kind, delivered_bytes in outcomes:
+        acknowledged, voided = {}, {}
+        for grant_id, exchange_id, kind, delivered_bytes, record_id in outcomes:
             if kind == "void":
                 voided[grant_id, exchange_id] = "sent in part" if delivered_bytes else "not sent"
             else:
-                acknowledged.add((grant_id, exchange_id))
+                host = self._find_signing_host(bytes.fromhex(record_id))
+                acknowledged[grant_id, exchange_id] = host and f"acknowledged by the host {host}"
+        for grant_id, exchange_id in self._mirror.database.query(_REPEATED_SQL, {"ids": ids}).rows:
+            if (grant_id, exchange_id) in acknowledged:
+                acknowledged[grant_id, exchange_id] = REPEATED
         accesses = []
         for row in rows:
             key = (row.grant_id, row.exchange_id)
-            missing = UNACKNOWLEDGED if row.exchange_id and key not in acknowledged else None
-            accesses.append(row._replace(remark=_join(voided.get(key), row.remark, missing)))
+            doubt = acknowledged.get(key, UNACKNOWLEDGED) if row.exchange_id else None
+            accesses.append(row._replace(remark=_join(voided.get(key), row.remark, doubt)))
         counts = [row for grant in self._grants.values() for row in self._iter_counts(grant)]
         return accesses + counts
+
+    def _find_signing_host(self, record_id: bytes) -> str | None:
+        ledger = self._mirror.ledger.get
+        location = find_record(ledger, record_id)
+        assert location is not None, "the mirror's tables are derived from its ledger"
+        record = parse_leaf(read_leaf(ledger, location.leaf_index))
+        return get_key_host(self._view, record.header.key)
 
     def _scan(self, prefix: bytes) -> Iterator[bytes]:
         start = state_key(prefix)

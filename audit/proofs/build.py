@@ -111,6 +111,9 @@ from ledger.tree import (
 )
 from ledger.types import HASH_BYTES, Height, LeafIndex, TreeSize
 
+BUNDLE_EVENTS_MAX = 1_000
+"""A bundle omits a longer history of its grant, with which a party could make it too large."""
+
 RECEIPTS_PER_ID_MAX = 100
 """The search for an exchange id ends at this many receipts. Honest providers write only one."""
 
@@ -621,7 +624,7 @@ class Prover:
         line = receipt_lines(record)[receipt.line]
         grant = self._get_grant(line.grant_id)
         event_ids = []
-        if line.version != grant.version:
+        if line.version != grant.version and grant.events.count <= BUNDLE_EVENTS_MAX:
             event_ids = self._read_list_items(grant_events_list(grant.grant_id), grant.events)
         acknowledgement, void, outcome = self._find_follow_ups(receipt, grant, leaves_max)
         return BundleStatement(

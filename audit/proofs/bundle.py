@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
+from msgspec.structs import replace
+
 from audit.proofs.bundle_text import describe_bundle
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import (
@@ -126,7 +128,11 @@ def _verify_request_signature(
     signed: RequestSignaturePart, ledger_id: bytes, grant: Grant, version: int, receipt: Receipt
 ) -> None:
     """Verify that the signed request is the one that the receipt describes."""
-    mismatch = InvalidProof("bundle", "the request's signature does not match the receipt")
+    mismatch = InvalidProof(
+        "bundle",
+        "the request's signature does not match the receipt",
+        remedy="Do not rely on this file. Ask the provider to explain.",
+    )
     if receipt.actor is None:
         raise mismatch
     summary = RequestSummary(
@@ -229,6 +235,8 @@ def _verify_terms(
     if version == grant.version:
         _require(not statement.events)
         return grant.request
+    if not statement.events:  # an amendment can change no other term that a bundle shows
+        return replace(grant.request, description="", legal_reference="")
     events = [certified.verify_record(part) for part in statement.events]
     _require(matches_head(grant.events, [event.record_id for event in events]))
     amendments = [

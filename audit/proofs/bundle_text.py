@@ -48,6 +48,15 @@ def _quote(text: str) -> str:
     return json.dumps(text, ensure_ascii=False)
 
 
+def _quote_query(query: str) -> str:
+    """Show JSON as it is, and quote anything else, which could pass for further sentences."""
+    try:
+        json.loads(query)
+    except (ValueError, RecursionError):
+        return _quote(query)
+    return query
+
+
 def _attribute_delivery(facts: Facts) -> str:
     """Return the start of a sentence that only an acknowledgement can confirm."""
     if facts["is_delivery_proven"]:
@@ -57,7 +66,7 @@ def _attribute_delivery(facts: Facts) -> str:
 
 def _describe_release(facts: Facts) -> Iterator[str]:
     provider, consumer, time = facts["provider"], facts["consumer"], format_time(facts["time_ms"])
-    dataset = f"{_quote(facts['title'])} ({provider}/{facts['dataset']})"
+    dataset = f"{provider}/{facts['dataset']}"
     source = _attribute_delivery(facts)
     requested = f"{source} {consumer} requested data from {dataset}."
     yield f"On {time}, {provider} recorded a receipt for exchange {facts['exchange_id']}."
@@ -77,6 +86,7 @@ def _describe_release(facts: Facts) -> Iterator[str]:
     else:
         sender = provider if facts["is_delivery_proven"] else "it"
         yield f"{source} {sender} released data from {dataset} to {consumer}."
+    yield f"{provider} states that the dataset's title is now {_quote(facts['title'])}."
 
 
 def _describe_signatures(facts: Facts) -> Iterator[str]:
@@ -106,13 +116,13 @@ def _describe_keys(facts: Facts) -> Iterator[str]:
         if key is None:
             continue
         owner = provider if part == "receipt" else consumer
-        subject = f"The ledger lists the key of {owner} that signed the {part}"
-        if key["host"]:
-            yield f"{subject} as held by its host, {key['host']}."
+        subject = f"the key that signed the {part}"
+        if key["host"]:  # the ledger does not ask the host
+            yield f"{owner} declared {subject} as held by its host, {key['host']}."
         if key["revoked_height"] is not None:
             yield (
-                f"{subject} as revoked at height {key['revoked_height']}. The receipt is at "
-                f"height {facts['height']}."
+                f"The ledger lists {subject} as revoked at height {key['revoked_height']}. "
+                f"The receipt is at height {facts['height']}."
             )
         if part != "receipt" and not key["binds_consumer"]:
             yield f"So that signature adds nothing to the word of {provider}."
@@ -127,10 +137,10 @@ def _describe_request(facts: Facts) -> Iterator[str]:
     if facts["application"]:
         yield f"{source} the application {facts['application']} made the request."
     if facts["fields"] is not None:
-        yield f"{source} the requested fields were {', '.join(facts['fields'])}."
-        yield f"{source} the query was {facts['query']}."
+        yield f"{source} the requested fields were {', '.join(map(_quote, facts['fields']))}."
+        yield f"{source} the query was {_quote_query(facts['query'])}."
     elif facts["query"] is not None:  # from a write's outcome, which the signature does not cover
-        yield f"{_attribute_delivery(facts)} the call was {facts['query']}."
+        yield f"{_attribute_delivery(facts)} the call was {_quote_query(facts['query'])}."
     if undisclosed := [name for name in ("case", "official", "query") if facts[name] is None]:
         yield f"Not disclosed in this file: {', '.join(undisclosed)}."
 

@@ -423,7 +423,7 @@ class BundleStatement(JsonObject, frozen=True, tag_field="kind", tag="bundle"):
         block: The block that contains the receipt's record.
         grant: The `grant/` key of the receipt's grant.
         events: All records that changed the grant, if the receipt has an earlier version than
-            `grant`. Otherwise empty.
+            `grant`. Otherwise empty, and also if there are too many.
         dataset: The `dataset/` key of the grant's dataset.
         request_signature: Only the provider's node that served the exchange can supply it.
         outcome: The `write.outcome` record, if the exchange is a write.

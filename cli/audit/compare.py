@@ -20,11 +20,13 @@ from audit.evidence.forks import (
 from audit.evidence.format import VerifiedEvidence, check_evidence
 from audit.evidence.statements import CheckpointSignature, Statements, parse_served_proposal
 from audit.leaves import compute_roots, read_ledger_id
+from audit.proofs.build import Prover, Unprovable
 from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
+from audit.sources.replayed_source import with_derived_keys
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
-from audit.verify.verifier import SourceUnreadable
+from audit.verify.verifier import LedgerSource, SourceUnreadable
 from cli.audit.check import evidence_as_json, print_evidence
 from cli.client import CaOption, load_credentials, prefer_context
 from cli.output import CommandError, ExitCode, Output, console, output_options, print_labelled
@@ -38,12 +40,12 @@ from cli.proof_files import (
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.checkpoints import are_conflicting, parse_certificate
-from ledger.errors import Malformed
+from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
 from ledger.store_keys import CERTIFICATE, KeyValueReader, prefix_end
 
-Target = KeyValueReader | CheckpointFile
+Target = LedgerSource | CheckpointFile
 
 TokensOption = click.option(
     "--token",
@@ -96,7 +98,7 @@ def compare_command(
     that joined later, compare the fingerprint of its enrolment.
 
     Exits with 1 for a fork or an accusation. Exits with 4 if a checkpoint is beyond the end of the
-    ledgers, the trust anchor confirms none of them, or the only evidence is against former voters,
+    ledgers, the trust anchor does not confirm them, or the only evidence is against former voters,
     who may have discarded their keys.
 
     \b
@@ -114,11 +116,11 @@ def compare_command(
         ledgers = _open_targets(targets, tokens, stack, genesis)
         pairs = _compare_all(targets, ledgers)
         evidence = [] if genesis is None else _blame(ledgers, genesis, anchors, evidence_path)
-        doubtful = [] if genesis is None else _find_unconfirmed(targets, ledgers, genesis, anchors)
-    relations = {pair["relation"] for pair in pairs}
-    relation: Relation = next((each for each in _VERDICTS if each in relations), "same")
-    if relation in ("same", "prefix") and len(doubtful) < len(targets):
-        doubtful = []  # they are part of a confirmed history
+        relations = {pair["relation"] for pair in pairs}
+        relation: Relation = next((each for each in _VERDICTS if each in relations), "same")
+        doubtful = []
+        if genesis is not None:
+            doubtful = _find_unconfirmed(targets, ledgers, relation, genesis, anchors)
     result: dict[str, Any] = {"relation": relation, "pairs": pairs, "evidence": None}
     result["unconfirmed"] = doubtful
     accused = tuple(node for file in evidence for node in file.accused)
@@ -167,31 +169,48 @@ def _load_anchors(genesis: GenesisFile, voters_path: Path | None) -> list[Anchor
 def _find_unconfirmed(
     targets: Sequence[str],
     ledgers: Sequence[Target],
+    relation: Relation,
     genesis: GenesisFile,
     anchors: Sequence[Anchor],
 ) -> list[str]:
-    return [
-        target
-        for target, ledger in zip(targets, ledgers, strict=True)
-        if not all(_is_confirmed(ledger, anchor, genesis) for anchor in anchors)
-    ]
+    """Return the targets that are neither confirmed, nor a prefix of one that is."""
+    unconfirmed_sizes, confirmed_size = {}, -1
+    for target, ledger in zip(targets, ledgers, strict=True):
+        newest = ledger if isinstance(ledger, CheckpointFile) else _read_newest_certificate(ledger)
+        size = 0 if newest is None else newest.checkpoint.tree_size
+        if not all(_is_confirmed(ledger, newest, anchor, genesis) for anchor in anchors):
+            unconfirmed_sizes[target] = size
+        elif relation in ("same", "prefix"):
+            confirmed_size = max(confirmed_size, size)
+    return [target for target, size in unconfirmed_sizes.items() if size > confirmed_size]
 
 
-def _is_confirmed(ledger: Target, anchor: Anchor, genesis: GenesisFile) -> bool:
-    """Return whether a target contains the anchor, or a checkpoint that its voters signed."""
+def _is_confirmed(
+    ledger: Target, newest: CheckpointFile | None, anchor: Anchor, genesis: GenesisFile
+) -> bool:
+    """Return whether a target's newest certificate is the anchor, or follows from its voters."""
     if anchor.checkpoint is None or anchor.voters is None:
         return True
-    trusted, byzantine_voters = [anchor.checkpoint], genesis.genesis.byzantine_voters
-    newest = ledger if isinstance(ledger, CheckpointFile) else _read_newest_certificate(ledger)
-    if newest is not None and all(
-        is_signed_by(newest.checkpoint, newest.cosignatures, voters, byzantine_voters)
+    if newest is None:
+        return False
+    checkpoint, byzantine_voters = newest.checkpoint, genesis.genesis.byzantine_voters
+    is_trusted = checkpoint == anchor.checkpoint or all(
+        is_signed_by(checkpoint, newest.cosignatures, voters, byzantine_voters)
         for voters in anchor.voters.sets()
-    ):
-        trusted.append(newest.checkpoint)
+    )
     if isinstance(ledger, CheckpointFile):
-        return ledger.checkpoint in trusted
-    roots = compute_roots(ledger, [each.tree_size for each in trusted])
-    return any(roots.get(each.tree_size) == each.root for each in trusted)
+        return is_trusted
+    if is_trusted:
+        roots = compute_roots(ledger, [checkpoint.tree_size])
+        return roots.get(checkpoint.tree_size) == checkpoint.root
+    if checkpoint.height <= anchor.height:
+        return False
+    try:  # the voters may have changed since
+        prover = Prover(genesis, with_derived_keys(genesis, ledger))
+        TrustRoot(genesis, prover.voters(), trusted=[anchor]).confirm(prover.certificate.checkpoint)
+    except (LedgerError, SourceUnreadable, Unprovable):
+        return False
+    return True
 
 
 def _read_newest_certificate(store: KeyValueReader) -> CheckpointFile | None:

@@ -78,10 +78,12 @@ ACKNOWLEDGEMENT_WAIT_S = 3.0
 )
 @click.option(
     "--openings-from",
-    "party_url",
-    metavar="URL",
+    "party_urls",
+    metavar="URL[=TOKEN]",
+    multiple=True,
     help="For a bundle: the node of either party. The consumer's discloses the query, case and "
-    "official. The provider's adds only the consumer's signature on the request.",
+    "official. The provider's adds only the consumer's signature on the request. Repeat it "
+    "for both.",
 )
 @ReasonOption
 @target_options
@@ -91,7 +93,7 @@ def prove(
     arguments: tuple[str, ...],
     genesis_path: Path | None,
     path: Path,
-    party_url: str | None,
+    party_urls: tuple[str, ...],
     reason: str,
     token: str | None,
     output: Output,
@@ -120,12 +122,10 @@ def prove(
     """
     argument_names, _ = KINDS[kind]
     arguments, target = _split_target(kind, arguments)
-    if party_url and kind != "bundle":
+    if party_urls and kind != "bundle":
         raise click.UsageError("--openings-from applies only to a bundle")
-    if party_url and is_live(target) and target.rstrip("/") != party_url.rstrip("/"):
-        raise click.UsageError("both nodes would receive the token: use a mirror as TARGET")
     check_path_is_free(path)
-    party = connect(party_url, token) if party_url else None
+    parties = _connect_parties(party_urls, target, token)
     self_test()
     genesis = None if genesis_path is None else read_genesis(genesis_path)
     if kind == "bundle" and is_live(target):
@@ -142,11 +142,9 @@ def prove(
         values = list(_parse_arguments(store, argument_names, arguments))
         if kind == "bundle":
             receipts = prover.find_receipts(values[0])
-            supplied = None
-            if party is not None:
-                supplied = _fetch_bundle(party, values[0], reason)
-            elif is_live(target):
-                supplied = _fetch_if_provider(connect(target, token), values[0], receipts)
+            supplied = [_fetch_bundle(party, values[0], reason) for party in parties]
+            if is_live(target) and not any(each.request_signature for each in supplied):
+                supplied += _fetch_if_provider(connect(target, token), values[0], receipts)
             proofs = _prove_bundles(prover, values[0], receipts, supplied)
         elif kind == "receipt":
             proofs = [prover.prove_receipt(each) for each in prover.find_receipts(values[0])]
@@ -174,22 +172,36 @@ def _split_target(kind: str, words: tuple[str, ...]) -> tuple[tuple[str, ...], s
     raise click.UsageError(f"{kind} takes {' '.join(names) or 'nothing'}, then TARGET")
 
 
+def _connect_parties(party_urls: Sequence[str], target: str, token: str | None) -> list[Client]:
+    parties = [each.partition("=") for each in party_urls]
+    recipients = [url for url, _, own_token in parties if not own_token]
+    recipients += [target] if is_live(target) else []
+    if token is not None and len({url.rstrip("/") for url in recipients}) > 1:
+        raise click.UsageError("both nodes would receive the token: use --openings-from URL=@FILE")
+    return [connect(url, own_token or token) for url, _, own_token in parties]
+
+
 def _prove_bundles(
     prover: Prover,
     exchange_id: bytes,
     receipts: Sequence[ReceiptStatement],
-    supplied: BundleStatement | None,
+    supplied: Sequence[BundleStatement],
 ) -> list[bytes]:
-    """Return a bundle for each receipt. One gets the openings or signature from a party's node."""
-    if supplied is None:
-        return [prover.prove_bundle(each) for each in receipts]
-    signature = None
-    if part := supplied.request_signature:
-        signature = RequestSignature(part.created_ms, part.digest, part.key, part.signature)
-    record_id = parse_leaf(supplied.receipt.record.leaf).record_id
-    others = [each for each in receipts if parse_leaf(each.record.leaf).record_id != record_id]
-    completed = prover.bundle(exchange_id, record_id, supplied.openings, signature=signature)
-    return [completed, *(prover.prove_bundle(each) for each in others)]
+    """Return a bundle for each receipt, first those for which the parties supplied a part."""
+    by_record: dict[bytes, list[BundleStatement]] = {}
+    for bundle in supplied:
+        by_record.setdefault(parse_leaf(bundle.receipt.record.leaf).record_id, []).append(bundle)
+    proofs = []
+    for record_id, bundles in by_record.items():
+        openings = signature = None
+        for bundle in bundles:
+            if bundle.openings != BundleOpenings():
+                openings = bundle.openings
+            if part := bundle.request_signature:
+                signature = RequestSignature(part.created_ms, part.digest, part.key, part.signature)
+        proofs.append(prover.bundle(exchange_id, record_id, openings, signature=signature))
+    others = [each for each in receipts if parse_leaf(each.record.leaf).record_id not in by_record]
+    return proofs + [prover.prove_bundle(each) for each in others]
 
 
 def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
@@ -210,16 +222,16 @@ def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
 
 def _fetch_if_provider(
     node: Client, exchange_id: bytes, receipts: Sequence[ReceiptStatement]
-) -> BundleStatement | None:
+) -> list[BundleStatement]:
     """Fetch the bundle with the consumer's signature, if this is the provider's node."""
     providers = {parse_leaf(each.record.leaf).header.department for each in receipts}
     try:
         if providers == {node.get("/v1/whoami")["department"]}:
             # A department is both parties when its portal reads its own access log.
-            return replace(_fetch_bundle(node, exchange_id, ""), openings=BundleOpenings())
+            return [replace(_fetch_bundle(node, exchange_id, ""), openings=BundleOpenings())]
     except CommandError as error:
         error_console.print(f"warning: the bundle lacks the consumer's signature: {error.message}")
-    return None
+    return []
 
 
 def _fetch_bundle(node: Client, exchange_id: bytes, reason: str) -> BundleStatement:

@@ -87,6 +87,8 @@ class _BundleVerifier:
         if version == self._grant["version"]:
             _require(not events)
             return self._grant["request"]
+        if not events:
+            return self._grant["request"] | {"description": "", "legal_reference": ""}
         _require(list_head([event["record_id"] for event in events]) == self._grant["events"])
         if version == 1:
             return unpack(events[0]["body"], formats.REQUEST)
@@ -175,7 +177,10 @@ class _BundleVerifier:
         prefix = b"concordat/exchange-request/v1\x00" + self._record["ledger_id"]
         message = prefix + msgpack.packb(summary)
         if not is_valid_signature(signed["key"], message, signed["signature"]):
-            raise InvalidProof("the request's signature does not match the receipt")
+            raise InvalidProof(
+                "the request's signature does not match the receipt",
+                remedy="Do not rely on this file. Ask the provider to explain.",
+            )
 
     def _verify_openings(self, terms: Any, write: Any) -> dict[str, Any]:
         def verify(value: bytes | None, role: str, opening: Any, content: bytes) -> None:

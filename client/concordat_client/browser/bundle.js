@@ -116,6 +116,7 @@ async function verifyTerms(trust, { certificate, statement }, grantValues, versi
     requirePart(!statement.events.length);
     return grant.request;
   }
+  if (!statement.events.length) return { ...grant.request, description: "", legal_reference: "" };
   const events = await Promise.all(statement.events.map((part) => readRecord(trust, certificate, part)));
   const [count, roots] = unpack(await listHead(events.map((event) => event.record_id)));
   requirePart(count === grant.events);

@@ -26,7 +26,7 @@ from starlette.types import Receive, Scope, Send
 
 from common.bidi import isolate_in_html
 from common.i18n import nest_quotes
-from contracts.consortium import get_node
+from contracts.consortium import get_key_host, get_node
 from contracts.issuers import get_portal
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
@@ -373,6 +373,7 @@ class Console:
             "department": department_title,
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "dataset_title": lambda dataset_id: dataset_title(view, dataset_id, ctx.translator),
+            "key_host": partial(get_key_host, view),
             "grant_purpose": partial(grant_purpose, view, ctx.translator),
             "grant_terms": partial(list_grant_terms, view, ctx.translator, time_ms=ledger_ms),
             "has_my_data": partial(has_my_data, view, time_ms=ledger_ms),

@@ -15,6 +15,7 @@ from joserfc.jwk import ECKey
 from msgspec.structs import replace
 from starlette.requests import Request
 from support import id_tokens
+from support.forensics import list_exchanges
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
 from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
@@ -26,6 +27,7 @@ from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
 from ledger.genesis import Setting
 from node.gateway.exchange.consumer.client import DataRequest
+from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.gateway.sources.base import SourceUnavailable
 from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
 from node.web.console import subject_sessions
@@ -68,6 +70,9 @@ def test_sign_in_survives_key_rotation_and_sign_out_warns_of_the_provider_sessio
             assert "may still be signed in at your identity provider" in page.text
             assert not await is_signed_in(browser)
         assert [c.state for c in pair.provider.health.checks if c.name == "issuers"] == ["ok"]
+        entries = [entry for _, entry in list_exchanges(pair.consumer.vault)]
+        visits = [each for each in entries if isinstance(each, ConsumerEntry) and not each.case]
+        assert {each.actor_kind for each in visits} == {"application"}, "no official acted"
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 

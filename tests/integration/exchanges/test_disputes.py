@@ -91,17 +91,20 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
 
         monkeypatch.setattr(builder, "_build_response", build)
         assert await pair.refused({"id_number": NAMED}) == "receipt-mismatch"
-        paths = [tmp_path / f"{name}.json" for name in ("real", "named-node", "invented")]
+        paths = [tmp_path / f"{name}.json" for name in ("real", "opened", "invented")]
+        auditor = pair.consumer.tokens.add(name="audit", role="auditor", expires_at_ms=2**50)
         async with serve_node(pair) as port:
             url = f"http://127.0.0.1:{port}"
             assert "warning" not in await prove(pair, real, url, paths[0])
-            await prove(pair, real, url, paths[1], f"--openings-from={url}")
+            both = (f"--openings-from={url}", f"--openings-from={app.http.base_url}={auditor}")
+            await prove(pair, real, url, paths[1], *both, "--reason=a dispute")
             said = await prove(pair, pair.receipts()[-1].exchange_id, url, paths[2])
             assert "lacks the consumer's signature" in said
             assert "the request's signature does not match the receipt" in said
         verdicts = check_bundles(pair.provider.node.genesis, *map(Path.read_bytes, paths))
         proven = [each and each.facts["is_request_proven"] for each in verdicts]
         assert proven == [True, True, False]
+        assert [each and NAMED in each.text for each in verdicts] == [False, True, False]
 
     run_application(tmp_path, withhold_acknowledgements, fetch_bundles, invent_request)
 

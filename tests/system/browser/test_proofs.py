@@ -6,8 +6,11 @@ from typing import TYPE_CHECKING
 import pytest
 from concordat_client import Client
 from conformance.vectors.anchors import build_attack
+from support.bundles import BundleLedger
 from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.export_grants import APP_TOKEN, create_grant
+from support.factories import InMemoryConsortium
+from support.forged_ledgers import Branch
 from support.mailed_files import MAILINGS
 
 from audit.proofs.build import Prover
@@ -90,6 +93,29 @@ def test_bundle_is_described_and_its_separate_content_is_checked(
         page.locator("#attachment").set_input_files(path)
         expect(result).to_contain_text(words)
         assert find_accessibility_violations(page) == []
+
+
+def test_page_says_whether_the_consumer_signed_the_request(
+    browser: "Browser", node: DevConsortium
+) -> None:
+    ledger = BundleLedger(Branch(InMemoryConsortium(("civil-affairs", "health", "housing"), 3)))
+    ledger.add_key("housing", host="civil-affairs")
+    exchange = ledger.exchange("A-1")
+    signature = ledger.sign(exchange.summary)
+    ledger.revoke_key(signature.key)
+    signed, invented = ledger.prove(exchange, signature=signature), ledger.prove(exchange)
+    page, genesis = open_anonymous(browser, node), ledger.branch.genesis
+    chain = Prover(genesis, ledger.branch).voters()
+    page.route("**/genesis.json", lambda route: route.fulfill(body=genesis.to_json()))
+    page.route("**/voters.json*", lambda route: route.fulfill(body=chain))
+    page.goto("/verify")
+    for bundle, expected in (
+        (signed, ("housing signed the request", "a host, civil-affairs", "housing states:A-1")),
+        (invented, ("proves only what the provider states", "health states:A-1")),
+    ):
+        drop(page, bundle)
+        for words in expected:
+            expect(page.locator("#result")).to_contain_text(words)
 
 
 def test_page_shows_cli_command_without_javascript(browser: "Browser", node: DevConsortium) -> None:

@@ -404,7 +404,7 @@ def test_guide_proves_one_exchange(city: AuditedCity, auditor: Auditor) -> None:
     prove, *_ = page_section("Get evidence for one exchange", guide="auditing.md")
     auditor.run(prove.replace("$EXCHANGE", city.exchange_id))
     text = " ".join(auditor.run(check).split())
-    assert re.search(rf"civil-affairs released data from .*{RESIDENTS}\) to health", text)
+    assert re.search(rf"civil-affairs released data from .*{RESIDENTS} to health", text)
     assert city.exchange_id in text and city.grants["too wide"] in text and HEALTH_LAW in text
     assert "health acknowledged the exchange" in text and city.person not in text
 

@@ -41,7 +41,8 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
     ledger.amend("A later law")
     acknowledged, voided, neither = map(str, describe(ledger, *map(ledger.prove, exchanges)))
     for words in (
-        'health released data from "Clinic visits" (health/visits) to housing',
+        "health and housing agree that health released data from health/visits to housing",
+        'health states that the dataset\'s title is now "Clinic visits"',
         "version 1, was in force",
         "(none)",
         'housing states that the case is "A-1"',
@@ -53,6 +54,17 @@ def test_bundle_states_the_version_in_force_and_what_followed_the_receipt() -> N
     assert "health voided the receipt" in voided and "released data" not in voided
     assert "This file has no acknowledgement" in neither and "does not rule out" in neither
     assert "released data" not in neither
+
+
+def test_bundle_omits_a_history_that_a_party_has_flooded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("audit.proofs.build.BUNDLE_EVENTS_MAX", 3)
+    ledger = create_ledger()
+    exchange = ledger.exchange("A-1")
+    ledger.amend("A later law")
+    bundle = ledger.prove(exchange, signature=ledger.sign(exchange.summary))
+    assert json.loads(bundle)["statement"]["events"] == []
+    said = str(describe(ledger, bundle))
+    assert "housing signed the request" in said and "A later law" not in said
 
 
 def test_external_exchange_is_marked_as_such() -> None:
@@ -91,7 +103,7 @@ def test_parts_of_two_exchanges_cannot_be_mixed() -> None:
     parts = ("receipt", "block", "acknowledgement", "void")
     forged = [replace(one, **{name: getattr(other, name)}) for name in parts]
     forged += [replace(one, void=one.acknowledgement), replace(one, outcome=one.receipt.record)]
-    forged += [replace(one, events=one.events[start:]) for start in (2, 4)]
+    forged += [replace(one, events=one.events[start:]) for start in (2, 3)]
     forged += map(mix, ("request", "case", "official", "response"))
     files = [replace(proof, statement=each).to_json() for each in forged]
     *refused, other_content = describe(ledger, *files)

@@ -63,6 +63,12 @@ def acknowledge_in_the_name_of_the_provider(ledger: BundleLedger) -> bytes:
     return ledger.prove(exchange, signature=signature)
 
 
+def deny_request_as_host_of_both(ledger: BundleLedger) -> bytes:
+    ledger.add_key("health", host="housing")
+    ledger.add_key("housing", host="housing")
+    return deny_request(ledger)
+
+
 def invent_request(ledger: BundleLedger) -> bytes:
     return ledger.prove(ledger.exchange("private curiosity"))
 
@@ -130,6 +136,7 @@ PROVEN, UNPROVEN, INVALID = "proven", "unproven", "invalid"
         (deny_request_through_former_host, PROVEN, "held by its host, civil-affairs"),
         (deny_request_after_moving_to_the_provider, PROVEN, "housing states that the case is"),
         (acknowledge_in_the_name_of_the_provider, PROVEN, "acknowledgement as held by its host"),
+        (deny_request_as_host_of_both, PROVEN, "health declared the key that signed the receipt"),
         (invent_request, UNPROVEN, 'health states that the case is "private curiosity"'),
         (sign_with_discarded_key, UNPROVEN, "adds nothing to the word of health"),
         (sign_and_acknowledge_as_host, UNPROVEN, "held by its host, health"),

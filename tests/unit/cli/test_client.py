@@ -97,6 +97,14 @@ def test_given_token_is_not_sent_to_the_node_of_the_last_login(name: str, sent: 
 
 
 @pytest.mark.parametrize("name", COMMANDS)
+def test_token_of_the_environment_stays_with_its_url(name: str, sent: Sent) -> None:
+    url = () if name in NAMING_A_NODE else ("--url", "http://named")
+    result = run(name, *url, CONCORDAT_TOKEN="given", CONCORDAT_URL="http://issuer")
+    assert result.exit_code and "token" in result.output, result.output
+    assert not sent
+
+
+@pytest.mark.parametrize("name", COMMANDS)
 def test_saved_token_is_not_sent_to_another_node(name: str, sent: Sent) -> None:
     url = () if name in NAMING_A_NODE else ("--url", "http://named")
     for result in (run(name, *url, "--context", "first"), run(name, CONCORDAT_URL="http://named")):

@@ -235,3 +235,32 @@ def test_address_in_the_error_confirms_only_a_genuine_older_proof(name: str, sta
     [path] = re.findall(r"NODE(/verify/\S+)", run(f"{check} genuine.chain", 4).output)
     Path("downloaded").write_bytes(httpx2.get(f"http://genuine{path}").content)
     run(f"{check} downloaded", status)
+
+
+def test_former_voters_cannot_extend_the_genuine_ledger(monkeypatch: pytest.MonkeyPatch) -> None:
+    save_anchor()
+    extended = get_ledgers()["genuine"].copy()
+    extended.block()
+    extended.certify(RETIRED)
+    write_store(extended, Path("extended.data"))
+    result = run("audit compare extended.data genuine.data --json", 4)
+    assert json.loads(result.stdout)["unconfirmed"] == ["extended.data"]
+
+    # Their next block names them as the voters, and their chain omits that they ever left.
+    former_voters = get_ledgers()["old"].replay.tip.voters
+    with monkeypatch.context() as patch:
+        patch.setattr("contracts.state_machine.voters_after", lambda *_: former_voters)
+        patch.setattr(Prover, "_voter_changes", lambda _: [])
+        extended.block()
+        extended.certify(RETIRED)
+        Path("extended.chain").write_bytes(Prover(extended.genesis, extended).voters())
+    monkeypatch.setitem(get_ledgers(), "extended", extended)
+    login = "login http://extended --name extended --token secret --genesis genesis.json"
+    assert "--voters is unconfirmed" in run(f"{login} --voters extended.chain", 4).output
+    run("audit check genuine.proof")
+
+
+def test_anchor_from_before_a_voter_change_confirms_the_current_ledger() -> None:
+    save_anchor("old")
+    run("audit compare genuine.data genuine.export")
+    save_anchor()

@@ -258,6 +258,12 @@ def test_output_needs_a_directory_of_the_owner(name: str, given: str, node: Path
     assert done.exit_code != 0 and "install -d -o nobody" in " ".join(done.output.split())
 
 
+def test_result_file_of_root_is_refused_before_anything_changes(node: Path, tmp_path: Path) -> None:
+    given = f"NODE/trees.csv -o {tmp_path}/result"
+    assert "Redirect" in run("dataset add", node, given, status=2)
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_paths_through_roots_directory_are_resolved_first(node: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(node)
     run("backup", tmp_path / "link", os.path.relpath(node / "node.backup"))

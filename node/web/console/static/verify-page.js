@@ -81,7 +81,7 @@ function summarizeBundle(facts) {
   const [time, requested] = [facts.time_ms, facts.requested_ms].map(formatDateTime);
   return [
     Object.keys(applies).filter((name) => applies[name]).map((name) => `bundle-${name}`),
-    { ...parties, ...write, ...voided, dataset: localize(facts), time, requested },
+    { ...parties, ...write, ...voided, dataset: facts.dataset, time, requested },
   ];
 }
 
@@ -109,10 +109,12 @@ function listBundleDetails(facts) {
   };
   return [
     ...listBundleKeys(facts),
+    ["dataset-title", opened(localize(facts), false)],
     ["why", [explained(facts.purpose, facts.description)]],
     ["law", [explained(facts.legal_basis, facts.legal_reference)]],
     ["case", opened(facts.case)],
     [facts.official ? `official-${facts.official.kind}` : "official", opened(facts.official?.name ?? null)],
+    ...(facts.application ? [["application", opened(facts.application)]] : []),
     ["fields", opened(facts.fields && facts.fields.join(", "))],
     // Without fields, the call comes from a write's outcome, which the request's signature does not cover.
     ["request", opened(facts.query, facts.fields ? facts.is_request_proven : facts.is_delivery_proven)],
@@ -317,7 +319,8 @@ async function check(file) {
     attach.hidden = kind !== "bundle";
     const isMismatch = result.facts.content === "does-not-match";
     const [names, values] = summarize(result);
-    const verdict = result.facts.is_whole === false ? "incomplete" : "valid";
+    let verdict = result.facts.is_whole === false ? "incomplete" : "valid";
+    if (result.facts.is_request_proven === false) verdict = "provider-only";
     const heading = element("h2", message(isMismatch ? "mismatch" : verdict));
     const summary = element("p", ...interpolate(names.map(message).join(" "), values));
     summary.className = "proven";

@@ -13,13 +13,19 @@ from support.access_logs import (
     build_sample_register,
 )
 from support.aged_history import quarter_of
+from support.factories import signer
 from support.forged_ledgers import Branch, write_store
 
-from audit.analysis.subject_accesses import ProviderResult, SubjectAudit
+from audit.analysis.subject_accesses import REPEATED, ProviderResult, SubjectAudit
 from audit.mirror import Mirror, sync_mirror
 from contracts.calendars import DAY_MS
+from contracts.exchanges import Acknowledgement, Acknowledgements, SummaryLine
+from contracts.keys import KeyAdd
 from contracts.usage_index_proofs import SubjectAccesses, UnindexedAccess, VerifiableAccessLog
+from ledger.attachments import items_root
 from ledger.codec import encode
+from ledger.genesis import RecordKey
+from ledger.statements import record_key_statement
 
 Sample = tuple[PatientRegister, Mirror]
 
@@ -69,6 +75,26 @@ def test_proven_accesses_are_followed_by_what_concerns_everybody(sample: Sample)
     assert rows[0].exchange_id == bytes(32).hex()
     assert [row.remark.endswith("no acknowledgement") for row in rows] == [True] * 3 + [False]
     assert rows[0].purpose.startswith("purpose 0; ") and "dpv:" not in rows[0].purpose + rows[0].law
+
+
+def test_acknowledgement_by_a_host_or_of_a_repeated_id_is_marked(tmp_path: Path) -> None:
+    register = PatientRegister()
+    grant_id = register.add_grant(modes=("export", "lookup", "search"))
+    key, ledger_id = signer("delegated"), register.branch.genesis.ledger_id
+    statement = record_key_statement(ledger_id, department="housing", key=key.public_key)
+    body = KeyAdd(RecordKey(key.public_key, "the host"), key.sign(statement), "health")
+    register._write("housing", "key.add", body)
+    for number, by in enumerate((None, key, None)):
+        register.exchange(grant_id, {}, "export")
+        items = (encode(Acknowledgement(number.to_bytes(32, "big"), *3 * [bytes(32)])),)
+        lines = Acknowledgements((SummaryLine(grant_id, 1, items_root(items)),))
+        register._write("housing", "exchange.acknowledgements", lines, items=items, by=by)
+    register._openings.popitem()  # the next receipt repeats the last ID
+    register.exchange(grant_id, {"ADA": ("name",)}, "export")
+    register.publish_index(confirmed=False)
+    with open_branch_mirror(register.branch, tmp_path) as mirror:
+        remarks = [row.remark for row in audit_ada(mirror).list_accesses()]
+    assert sorted(remarks) == ["", "acknowledged by the host health", REPEATED, REPEATED]
 
 
 def test_service_calls_are_listed_where_found_and_counted_for_everybody(tmp_path: Path) -> None:
