@@ -1,7 +1,7 @@
 """Makes a command that root has started become the owner of the node that it works on.
 
 The node's user controls node.toml and everything beside it. If root followed those settings and
-links, whoever broke into the node could have it read or write any file. Each command therefore
+links, an intruder in the node could have it read or write any file. Each command therefore
 reads what only the administrator can read (the saved login and its input files), and then calls
 `become_owner` before it opens anything of the node's.
 """

@@ -70,9 +70,6 @@ def test_sign_in_survives_key_rotation_and_sign_out_warns_of_the_provider_sessio
             assert "may still be signed in at your identity provider" in page.text
             assert not await is_signed_in(browser)
         assert [c.state for c in pair.provider.health.checks if c.name == "issuers"] == ["ok"]
-        entries = [entry for _, entry in list_exchanges(pair.consumer.vault)]
-        visits = [each for each in entries if isinstance(each, ConsumerEntry) and not each.case]
-        assert {each.actor_kind for each in visits} == {"application"}, "no official acted"
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
@@ -143,6 +140,9 @@ def test_pages_do_not_claim_that_a_failed_read_released_data(
             assert "copied" not in page
             [url] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
             assert "no data received" in (await browser.get(url)).text
+        entries = [entry for _, entry in list_exchanges(pair.consumer.vault)]
+        visits = [each for each in entries if isinstance(each, ConsumerEntry) and not each.case]
+        assert {each.actor_kind for each in visits} == {"application"}, "no official acted"
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 

@@ -110,10 +110,10 @@ async def check_evidence(pair: Pair) -> None:
     app = Caller(pair.consumer, "app", application="developer-app")
     async with console_session(pair.consumer, "auditor") as visit:
         for caller, stated, kind, in_proof, on_page in (
-            (steward, None, "authenticated", "authenticated by the node", "node authenticated"),
-            (app, steward.name, "named", "named by an application", "did not authenticate"),
-            (app, app.name, "named", "named by an application", "did not authenticate"),
-            (app, None, "application", "No official named", "named no official"),
+            (steward, None, "authenticated", "the node authenticated", "node authenticated"),
+            (app, steward.name, "named", "an application named", "did not authenticate"),
+            (app, app.name, "named", "an application named", "did not authenticate"),
+            (app, None, "application", "named no official", "named no official"),
         ):
             name = stated or caller.name
             response = await caller.send("POST", "/v1/exchanges", json=LOOKUP | {"actor": stated})

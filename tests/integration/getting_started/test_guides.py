@@ -575,7 +575,8 @@ def test_existing_api_is_published_as_a_table(dev: DevConsortium, terminal: Term
         "concordat grant approve $GRANT --version 1"
         " --url http://127.0.0.1:8404 --token cct_dev-registry-steward",
         "concordat exchange get $GRANT --where id_number=SYN-0001 --case A-17"
-        " --purpose 'Requested service provision' --token cct_dev-service-desk-app",
+        " --purpose 'Requested service provision' --token cct_dev-service-desk-app"
+        f" --url {dev.url}",
     ]
     refusal = request_and_look_up(with_consent, status=3)
     assert "consent-required" in refusal and "1990-01-31" not in refusal

@@ -452,7 +452,8 @@ def test_console_lists_each_write_with_its_outcome(tmp_path: Path) -> None:
         url = f"/console/exchanges?grant={harness.grant_id.hex()}&outcome=receipts"
         async with console_session(harness.nodes["registry"], "auditor") as visit:
             await harness.catch_up()
-            tags = re.findall('<span class="tag[^>]*>([^<]*)', (await visit(url)).text)
+            table = (await visit(url)).text.rpartition("</table>")[0]
+            tags = re.findall('<span class="tag[^>]*>([^<]*)', table)
         assert tags == ["Effect of the write unknown", "Write rejected", "Write completed"]
 
     run_scenarios(tmp_path, scenario)

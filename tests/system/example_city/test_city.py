@@ -212,7 +212,7 @@ def test_guide_creates_a_token_for_an_auditor(city: AuditedCity) -> None:
 def test_investigation_finds_the_denied_searches(investigation: Investigation) -> None:
     outputs, searches = investigation.outputs, len(incident.SEARCH_THRESHOLDS)
     finding = " ".join(outputs["findings"].split())
-    assert f"tax-office/incomes: {searches} of {searches + HOUSING_LOOKUPS}." in finding
+    assert f"incomes, tax-office states {searches} of {searches + HOUSING_LOOKUPS}." in finding
     assert "departments: housing" in finding and "1 open" in finding
     denials = investigation.auditor.rows(
         'concordat audit sql "SELECT code, sum(count)::INTEGER AS requests FROM outcomes '
@@ -271,7 +271,7 @@ def test_investigation_ends_with_evidence_that_a_third_party_can_check(
 ) -> None:
     auditor, outputs = investigation.auditor, investigation.outputs
     assert f"exchange {auditor.variables['EXCHANGE']}" in outputs["bundle"]
-    assert f": {HOUSING_LOOKUPS} exchanges in " in outputs["receipts"]
+    assert f": {HOUSING_LOOKUPS} receipts in " in outputs["receipts"]
     for step in ("consumer", "bundle", "receipts"):
         assert re.search(r"anchor +height", outputs[step]) and "discarded" not in outputs[step]
     assert "forged.json proves nothing" in outputs["forgery"]
