@@ -30,7 +30,7 @@ from system.browser.portal import reload_until
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
 JOURNEY = "day=2030-05-03&nights=2&adults=2&phone=1&parts=room&parts=ticket"
 PLAN = [

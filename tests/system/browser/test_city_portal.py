@@ -18,7 +18,7 @@ from system.browser.portal import reload_until
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
 LOW, BORDERLINE, HIGH = 12_345, 41_234, 98_765
 """Incomes for which the rules grant a benefit, ask an official, and refuse it."""

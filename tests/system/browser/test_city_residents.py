@@ -20,7 +20,7 @@ from system.browser.helpers import (
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
 CONTACT = "privacy@city.example"
 USER_CONTENT = f"Example City {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES} {CONTACT}"

@@ -29,7 +29,7 @@ from system.browser.helpers import (
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.interop
 
 ASKED = {
     "purpose": "dpv:ServiceProvision",

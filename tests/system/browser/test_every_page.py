@@ -26,7 +26,7 @@ from system.browser.page_states import (
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.interop
 
 SCREENS = {"en": ((1440, "dark"), (390, "light")), "zh-Hans": ((1440, "light"), (390, "dark"))}
 """Widths and colour schemes by language. Each language gets both widths and both schemes."""
