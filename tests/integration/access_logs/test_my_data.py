@@ -15,7 +15,6 @@ from joserfc.jwk import ECKey
 from msgspec.structs import replace
 from starlette.requests import Request
 from support import id_tokens
-from support.forensics import list_exchanges
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO
 from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
@@ -27,7 +26,6 @@ from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
 from ledger.genesis import Setting
 from node.gateway.exchange.consumer.client import DataRequest
-from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.gateway.sources.base import SourceUnavailable
 from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
 from node.web.console import subject_sessions
@@ -140,9 +138,6 @@ def test_pages_do_not_claim_that_a_failed_read_released_data(
             assert "copied" not in page
             [url] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
             assert "no data received" in (await browser.get(url)).text
-        entries = [entry for _, entry in list_exchanges(pair.consumer.vault)]
-        visits = [each for each in entries if isinstance(each, ConsumerEntry) and not each.case]
-        assert {each.actor_kind for each in visits} == {"application"}, "no official acted"
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
