@@ -583,7 +583,6 @@ class Consumer:
             query=template.query,
             fields=template.fields,
             application=template.application,
-            is_for_resident=bool(template.id_token),
         )
         actor = encode_actor(entry.actor_kind, entry.actor)
         commit = partial(commitment, self._node.first_ledger_id)

@@ -61,7 +61,6 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
         application: The token's application, or None for a steward.
         head: The encoded status and headers of a service's response. Its commitment covers them, so
             an evidence bundle needs them to check the body.
-        is_for_resident: Whether the portal asked for a resident, who is not an official.
     """
 
     grant_id: bytes
@@ -79,7 +78,6 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     failed: StoredFailure | None = None
     application: str | None = None
     head: bytes | None = None
-    is_for_resident: bool = False
 
     @property
     def actor(self) -> str:
@@ -91,7 +89,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
         """How this node knows that name. A stated name never counts as authenticated."""
         if self.official:
             return "named"
-        return "application" if self.application or self.is_for_resident else "authenticated"
+        return "authenticated" if self.application is None else "application"
 
     def record_release(self, header: ReleaseHeader, *, head: bytes | None) -> None:
         """Add the openings that the provider has sent. They are not verified yet."""
