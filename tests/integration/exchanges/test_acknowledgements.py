@@ -98,6 +98,20 @@ def test_saved_acknowledgement_is_recorded_exactly_once(
     run(tmp_path, scenario)
 
 
+def test_acknowledgement_in_flight_at_sigterm_is_saved(tmp_path: Path) -> None:
+    """The server stops waiting for records, drains its requests, and only then stops the rest."""
+
+    async def scenario(pair: Pair) -> None:
+        desk = pair.consumer
+        await exchange_for_case(pair, ADA, case="A-1")
+        desk.node.events.stop()
+        await desk.consumer.acknowledger._batcher.stop()
+        await desk.consumer.stop()
+        assert len(desk.vault.progress.get(b"acknowledgements").unfinished) == 1
+
+    run(tmp_path, scenario)
+
+
 def test_bundle_and_stop_do_not_wait_for_the_batch(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, {"police": "Police", "housing": "Housing"})
     provider, consumer = cluster.departments.values()

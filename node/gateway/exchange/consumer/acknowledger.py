@@ -128,7 +128,9 @@ class Acknowledger:
 
     def _on_outcome(self, pending: _Pending, future: asyncio.Future[Outcome]) -> None:
         outcome = future.result()
-        if self._tasks.is_stopping and not isinstance(outcome, CertifiedItem):
+        # The node stops waiting for records before it calls `stop`.
+        is_stopping = self._tasks.is_stopping or self._node.events.stopping
+        if is_stopping and not isinstance(outcome, CertifiedItem):
             return  # `stop` saves it
         is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
         if is_transient and len(self._pending) <= QUEUE_LENGTH_MAX:
