@@ -118,6 +118,7 @@ def exchange_get(
     else:
         output.result(result, lambda: print_table(title, result["fields"], result["rows"]))
     if not output.is_json:
+        output.note(f"exchange: {result['exchange_id']}")
         output.note(f"receipt: record {result['receipt_record']} at height {result['height']}")
 
 

@@ -62,15 +62,16 @@ def login(
         genesis = read_genesis(genesis_path).to_json().decode()
     saved = contexts.SavedContext(url, token, describe_identity(identity), find_ca(url), genesis)
     fingerprint = _check_genesis(name, saved, identity["ledger_id"])
+    summary = {"context": name, "genesis": fingerprint or "none; to audit, log in with --genesis"}
     if voters_path is not None:
         from cli.trust_anchor import save_voter_chain  # too slow to import for `concordat --help`
 
         if genesis is None:
             raise click.UsageError("--voters needs --genesis")
-        save_voter_chain(parse_genesis_file(genesis.encode()), read_text_file(voters_path), client)
+        chain = read_text_file(voters_path)
+        summary["anchor"] = save_voter_chain(parse_genesis_file(genesis.encode()), chain, client)
     contexts.save(name, saved)
     _switch_to(name)
-    summary = {"context": name, "genesis": fingerprint or "none; to audit, log in with --genesis"}
     output.result(
         identity | {"context": name, "url": url, "fingerprint": fingerprint},
         lambda: print_summary(f"logged in to {url} as {saved.identity}", summary),

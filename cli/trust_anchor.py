@@ -29,11 +29,14 @@ def confirm_source(source: str, genesis: GenesisFile, chain: bytes) -> None:
         ) from None
 
 
-def save_voter_chain(genesis: GenesisFile, chain: bytes, client: Client) -> None:
+def save_voter_chain(genesis: GenesisFile, chain: bytes, client: Client) -> str:
     """Make the end of a voter chain the trust anchor, unless the saved one is newer.
 
     The node must prove that both have one history. Otherwise a login could replace the anchor
     with a forgery, or erase the checkpoint by which an audit detects a rewritten ledger.
+
+    Returns:
+        The height and date of the anchor that is now saved, in words.
 
     Raises:
         InvalidProof: The chain is invalid.
@@ -56,6 +59,8 @@ def save_voter_chain(genesis: GenesisFile, chain: bytes, client: Client) -> None
         confirm_source("--voters", genesis, chain)
     if anchor.height >= TrustRoot(genesis, store.load_chain(ledger_id)).anchor.height:
         store.save(anchor, chain)
+    [current] = store.list_anchors(ledger_id)
+    return describe_anchor(current)
 
 
 def _proves_one_history(client: Client, one: Checkpoint, other: Checkpoint) -> bool:

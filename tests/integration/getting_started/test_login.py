@@ -135,8 +135,9 @@ def test_login_accepts_newer_and_older_chains_of_one_history(node: Department) -
         run("consortium", "propose", "change-setting", "release-window-ms", value, "--reason", name)
         log_in(node, "auditor", "--genesis", node.folder / "genesis.json")
         run("audit", "prove", "voters", "-o", name)
-        log_in(node, "auditor", "--voters", name)
-    log_in(node, "auditor", "--voters", "older")
+        newest = log_in(node, "auditor", "--voters", name).stdout
+        assert newest.splitlines()[-1].split()[:2] == ["anchor:", "height"]
+    assert log_in(node, "auditor", "--voters", "older").stdout == newest
     assert "extends the trusted checkpoint" in run("audit", "verify").stdout
 
 

@@ -51,8 +51,9 @@ def test_exchange_find_lists_served_and_denied_exchanges_by_case_and_actor(
 ) -> None:
     refused = get_exchange(node, "F-1", "--where", CITIZEN, purpose="dpv:Marketing")
     assert refused.exit_code == 3 and "purpose-mismatch" in refused.output
-    assert get_exchange(node, "F-1", "--where", CITIZEN, "--actor", "clerk-9").exit_code == 0
+    served = get_exchange(node, "F-1", "--where", CITIZEN, "--actor", "clerk-9")
     first, second = find_exchanges(node, "F-1")
+    assert served.exit_code == 0 and f"exchange: {second['exchange_id']}" in served.output
     assert first["failure"]["code"] == "purpose-mismatch" and first["receipt_record"] is None
     assert second["failure"] is None and second["height"] > 0
     assert (
