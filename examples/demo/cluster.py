@@ -249,6 +249,7 @@ class Cluster:
             *enrolments,
             *self._get_title_options("Example City"),
             *("--resident-number", "ID number", "--number-pattern", "SYN-[0-9]{6}"),
+            "--number-translation=zh-Hans=证件号码",
             *("-o", str(self.genesis)),
             *(part for setting in settings for part in ("--set", setting)),
         )
