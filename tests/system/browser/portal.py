@@ -118,6 +118,8 @@ def sign_in_until_complete(page: "Page", sign_in: Callable[[], None]) -> None:
         page.locator(", ".join(checked)).wait_for()
         if page.locator("#complete").is_visible():
             return
+        # A person has 30 lookups an hour, and nodes look for a due recount only every 10 s.
+        page.wait_for_timeout(5_000)
 
 
 def reload_until(page: "Page", url: str, selector: str) -> None:

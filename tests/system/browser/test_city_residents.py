@@ -9,6 +9,7 @@ from city.town.bootstrap import ROLES, VISITOR, Town
 from city.town.members import HOSTED_DEPARTMENTS, NODES, PORTAL, REGISTERS
 from city.town.registers import get_plate
 from concordat_client import Client, ConsentRequired
+from support.write_load import wait_for
 
 from system.browser.helpers import (
     confirm,
@@ -105,6 +106,13 @@ def test_wrong_income_leads_to_its_holder_who_finds_both_recipients(
 def test_lookup_by_plate_appears_in_the_log_of_the_owner_alone(
     browser: "Browser", town: Town
 ) -> None:
+    steward = town[PORTAL].client("steward")
+
+    def has_portal_grant() -> bool:
+        grants = steward.get("/v1/grants", consumer=PORTAL, status="approved", limit=500)["items"]
+        return ("transport", "access-log") in {(g["provider"], g["dataset"]) for g in grants}
+
+    wait_for(has_portal_grant, "the grant that the nodes set up for My data")
     owner, neighbour = "SYN-000031", "SYN-000032"
     town.assess_vehicle_tax(get_plate(owner))
     for person in (owner, neighbour):
