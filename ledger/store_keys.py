@@ -112,6 +112,9 @@ KEY_DISABLED_MARK = MARK + b"standing"
 BATCH_MARK = MARK + b"batch"
 """Sequence number of the latest batch (8 bytes)."""
 
+CAUGHT_UP_MARK = MARK + b"caught-up"
+"""Present, with an empty value, once this node has caught up with the ledger for the first time."""
+
 STATE_SYNC_MARK = MARK + b"joining"
 """Set during state sync (`replica.state_sync`). The store is unusable until that finishes."""
 
