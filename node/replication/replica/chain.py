@@ -467,16 +467,7 @@ class Chain:
         return self.tip.height if mark is None else store_keys.read_number(mark)
 
     def _check_metadata(self) -> None:
-        name, _, version = (self._buffer.get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
-        if name + b"/" != STORE_NAME or not version.isdigit():
-            raise StoreCorrupt("the store does not record which version wrote it")
-        if int(version) > STORE_VERSION:
-            raise StoreTooNew(int(version), supported=STORE_VERSION)
-        if int(version) < STORE_VERSION:
-            raise StoreCorrupt(
-                f"the store has layout {int(version)}, and this version reads {STORE_VERSION}",
-                remedy=OlderFormatVersion.remedy,
-            )
+        check_store_version(self._buffer.get)
         if self._buffer.get(store_keys.GENESIS_MARK) != self._genesis.genesis_bytes:
             raise StoreCorrupt(
                 "the store holds a different ledger than this genesis file defines",
@@ -491,6 +482,20 @@ class Chain:
         if value is None:
             raise StoreCorrupt(f"{what} is missing")
         return value
+
+
+def check_store_version(get: store_keys.Get) -> None:
+    """Raise StoreTooNew or StoreCorrupt unless the store has this version's layout."""
+    name, _, version = (get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
+    if name + b"/" != STORE_NAME or not version.isdigit():
+        raise StoreCorrupt("the store does not record which version wrote it")
+    if int(version) > STORE_VERSION:
+        raise StoreTooNew(int(version), supported=STORE_VERSION)
+    if int(version) < STORE_VERSION:
+        raise StoreCorrupt(
+            f"the store has layout {int(version)}, and this version reads {STORE_VERSION}",
+            remedy=OlderFormatVersion.remedy,
+        )
 
 
 class LedgerClock:

@@ -13,6 +13,12 @@ class StoreCorrupt(NodeError):
     )
 
 
+class AdoptionRefused(NodeError):
+    """A new node cannot continue from this copy of a store."""
+
+    remedy = "Use another copy, or none: the node then replays the ledger from the other nodes."
+
+
 class StoreTooNew(NodeError):
     """A newer version of Concordat wrote the store. This version does not write to it."""
 
