@@ -33,6 +33,7 @@ from benchmarks import (
     personal_data,
     reads,
     records,
+    restore,
     scale_out,
     services,
 )
@@ -65,6 +66,7 @@ WORKLOADS: dict[str, Workload] = {
     "exports": exports.exports,
     "lookups": lookups.lookups,
     "ageing": ageing,
+    "restore": restore.restore,
     "availability": availability.availability,
     "scale-out": scale_out.scale_out,
     "large-stores": large_stores.large_stores,

@@ -44,6 +44,7 @@ class Settings:
         export_rows: Rows of the table in workload `exports`.
         audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
         stored_lookups: The two sizes in workload `large-stores`.
+        restored_lookups: Lookups on the ledger in workload `restore`.
         ageing_rows: The rows that workload `ageing` measures. Empty means all.
         scenarios: The scenarios that workload `availability` plays. Empty means its usual ones.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
@@ -62,6 +63,7 @@ class Settings:
     export_rows: int = 10_000_000
     audited_exchanges: tuple[int, ...] = (10_000, 1_000_000)
     stored_lookups: tuple[int, int] = (20_000, 2_000_000)
+    restored_lookups: int = 50_000
     ageing: AgeingSizes = field(default_factory=AgeingSizes)
     ageing_rows: tuple[str, ...] = ()
     scenarios: tuple[str, ...] = ()
@@ -86,5 +88,6 @@ QUICK = Settings(
     export_rows=1_000_000,
     audited_exchanges=(10_000, 50_000),
     stored_lookups=(20_000, 100_000),
+    restored_lookups=2_000,
     ageing=AgeingSizes(grants=40, lookups=60, consents=20, daily_lookups=200, backlog=30),
 )

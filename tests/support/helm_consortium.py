@@ -2,7 +2,6 @@
 
 import json
 import re
-import shlex
 import threading
 import tomllib
 from collections.abc import Iterator
@@ -38,9 +37,10 @@ class Release:
         return self.cluster.get(f"pod {self._pod}")
 
     def get_liveness_command(self) -> str:
-        """Return the command of the node's liveness probe."""
-        node = self.get_pod()["spec"]["containers"][0]
-        return shlex.join(node["livenessProbe"]["exec"]["command"])
+        """Return a line that sends the request of the node's liveness probe."""
+        probe = self.get_pod()["spec"]["containers"][0]["livenessProbe"]
+        url = self.get_url() + probe["httpGet"]["path"]
+        return f"curl -sS --fail --max-time {probe['timeoutSeconds']} {url}"
 
     def get_token(self, role: str) -> str:
         """Return the token `test-ROLE`, which is created on first use."""
@@ -165,7 +165,7 @@ class HelmConsortium:
         self.follow([start])
         # Without a quorum, the node is alive but not ready.
         self.cluster.wait_for_success("kubectl events", containing="failed with statuscode: 503")
-        self.housing.exec(self.housing.get_liveness_command())
+        self.cluster.wait_for_success(self.housing.get_liveness_command())
         self.health.delete_pod()
         self.parks.delete_pod()
         for release in (self.housing, self.health, self.parks):

@@ -1,13 +1,15 @@
-"""docker/concordat.service: systemd accepts the unit."""
+"""The systemd units in docker/: the node and its backup timer."""
 
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support.paths import PROJECT
 from support.requirements import needs_tool
 
 UNIT = PROJECT / "docker" / "concordat.service"
+BACKUP_UNIT = UNIT.with_name("concordat-backup@.service")
 
 
 def verify_unit(path: Path) -> str:
@@ -32,6 +34,25 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert verify_unit(unit) == ""
     unit.write_text(text.replace("PrivateTmp", "PrivateTemp"))
     assert "PrivateTemp" in verify_unit(unit)
+
+
+@pytest.mark.parametrize("suffix", [".service", ".timer"])
+def test_systemd_accepts_the_backup_units(suffix: str, tmp_path: Path) -> None:
+    needs_tool("systemd-analyze")
+    for unit in (BACKUP_UNIT, BACKUP_UNIT.with_suffix(".timer")):
+        text = unit.read_text(encoding="utf-8")
+        text = text.replace("/opt/concordat/bin/python3", sys.executable)
+        (tmp_path / unit.name).write_text(text)
+    assert verify_unit(tmp_path / f"concordat-backup@mnt-backups{suffix}") == ""
+
+
+def test_backup_has_the_sandbox_of_the_node() -> None:
+    def read_sandbox(unit: Path) -> list[str]:
+        text = unit.read_text(encoding="utf-8").partition("[Install]")[0]
+        lines = text[text.index("UMask=") :].splitlines()
+        return [line for line in lines if line and not line.startswith("#")]
+
+    assert read_sandbox(BACKUP_UNIT) == read_sandbox(UNIT)
 
 
 def test_exposure_is_low() -> None:

@@ -86,6 +86,12 @@ backup:
     storageClass: ""
     accessMode: ReadWriteOnce
     existingClaim: ""
+  # The weekly copy of the ledger has its own volume, so that it cannot fill that of the backups.
+  ledgerCopy:
+    size: 100Gi # at least twice the ledger and the indexes
+    storageClass: ""
+    accessMode: ReadWriteOnce
+    existingClaim: ""
 
 # Time allowed for exchanges in progress to finish before the node is stopped.
 drainTimeoutSeconds: 60

@@ -18,6 +18,7 @@ from support.paths import PROJECT
 from support.requirements import needs_file
 
 from ledger.errors import LedgerError
+from node.admin.age import MAGIC
 from node.errors import NodeError
 
 pytestmark = pytest.mark.interop
@@ -76,6 +77,41 @@ def test_budget_allows_one_of_three_nodes_to_be_evicted() -> None:
     assert budget["selector"]["matchExpressions"][0]["values"] == ["a", "b", "node"]
 
 
+def render_pod(values: dict[str, Any]) -> Any:
+    return render_by_kind(values)["StatefulSet"]["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize(("existing", "claim"), [("", "node-ledger-copy"), ("mine", "mine")])
+def test_every_container_finds_the_ledger_copy_on_its_own_volume(existing: str, claim: str) -> None:
+    values = {
+        "backup": {"ledgerCopy": {"existingClaim": existing}},
+        "env": [{"name": "OTHER", "value": "kept"}],
+    }
+    pod = render_pod(values)
+    claims = {volume["name"]: volume.get("persistentVolumeClaim") for volume in pod["volumes"]}
+    for container in pod["initContainers"] + pod["containers"]:
+        variables = {each["name"]: each["value"] for each in container["env"]}
+        mounts = {each["mountPath"]: each["name"] for each in container["volumeMounts"]}
+        assert claims[mounts[variables["CONCORDAT_LEDGER_COPY"]]] == {"claimName": claim}
+        assert variables["OTHER"] == "kept"
+    assert ("\n  name: node-ledger-copy\n" in render(values).stdout) == (not existing)
+
+
+def test_release_without_backups_has_no_ledger_copy() -> None:
+    done = render({"backup": {"enabled": False}})
+    assert done.returncode == 0 and "ledger-copy" not in done.stdout
+
+
+def test_node_that_is_unready_for_days_is_neither_restarted_nor_cut_off() -> None:
+    node = render_pod({})["containers"][0]
+    assert node["livenessProbe"]["httpGet"]["path"] == "/healthz"
+    startup = node["startupProbe"]
+    assert startup["periodSeconds"] * startup["failureThreshold"] > 30 * 86_400
+    manifests = filter(None, yaml.safe_load_all(render({}).stdout))
+    services = [each["spec"] for each in manifests if each["kind"] == "Service"]
+    assert [service["publishNotReadyAddresses"] for service in services] == [True, True]
+
+
 @pytest.fixture
 def node_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(bootstrap_single_node(tmp_path))
@@ -91,19 +127,26 @@ def test_backup_covers_hosted_departments_despite_a_broken_one(node_directory: P
         subprocess.run(line.split(), check=True)
     with Path("node.toml").open("a") as file:
         file.write('\n[hosted_departments]\nlost = "hosted/lost"\nparks = "hosted/parks"\n')
-    (error,) = BACKUP["back_up"](node_directory, due_s=time.time())
+    (error,) = BACKUP["back_up"](node_directory, {}, due_s=time.time()).values()
     assert "hosted/lost/node.toml" in error
     assert {path.stem for path in node_directory.glob("*.backup")} == {"housing", "parks"}
 
 
 def test_backup_is_replaced_only_when_it_is_due(node_directory: Path) -> None:
     target = node_directory / "housing.backup"
-    assert BACKUP["back_up"](node_directory, due_s=0) == []
+    assert BACKUP["back_up"](node_directory, {}, due_s=0) == {}
     first = target.read_bytes()
-    assert BACKUP["back_up"](node_directory, due_s=0) == []
+    assert BACKUP["back_up"](node_directory, {}, due_s=0) == {}
     assert target.read_bytes() == first
-    assert BACKUP["back_up"](node_directory, due_s=time.time()) == []
+    assert BACKUP["back_up"](node_directory, {}, due_s=time.time()) == {}
     assert target.read_bytes() != first
+
+
+def test_failed_copy_is_reported_until_the_next_backup(node_directory: Path) -> None:
+    (node_directory / "housing.backup").write_bytes(MAGIC)
+    errors = {"housing": "no space for the copy"}
+    assert BACKUP["back_up"](node_directory, errors, due_s=0) == errors
+    assert BACKUP["back_up"](node_directory, errors, due_s=time.time()) == {}
 
 
 @pytest.mark.parametrize(("now_h", "due_h"), [(25, 2), (26, 26), (49, 26)])
@@ -113,7 +156,7 @@ def test_backup_is_due_daily_at_its_hour(now_h: int, due_h: int) -> None:
 
 def test_invalid_configuration_does_not_end_the_backup_container(node_directory: Path) -> None:
     Path("node.toml").write_text("[")
-    (error,) = BACKUP["back_up"](node_directory, due_s=0)
+    (error,) = BACKUP["back_up"](node_directory, {}, due_s=0).values()
     assert "node.toml" in error
 
 

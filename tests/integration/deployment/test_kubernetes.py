@@ -246,7 +246,7 @@ def test_node_streams_through_the_ingress(city: HelmConsortium) -> None:
 def test_unready_node_is_alive_and_reachable(city: HelmConsortium) -> None:
     city.housing.exec("concordat-node maintenance on")
     city.cluster.wait_for_success("kubectl wait pod/concordat-0 --for condition=Ready=false")
-    city.housing.exec(city.housing.get_liveness_command())
+    city.cluster.run(city.housing.get_liveness_command())
     time.sleep(3)  # Traefik applies changes every 2 s
     with connect_to_ingress("data.housing.example") as client:
         status = client.get("/healthz").status_code
@@ -259,10 +259,10 @@ def test_frozen_node_fails_its_liveness_probe(city: HelmConsortium) -> None:
     _, node = city.parks.get_pod()["status"]["containerStatuses"]
     container = node["containerID"].removeprefix("containerd://")
     city.cluster.run(f"ctr -n k8s.io tasks kill --signal SIGSTOP {container}")
-    error = city.cluster.run_failing(city.parks.build_exec(city.parks.get_liveness_command()))
+    error = city.cluster.run_failing(city.parks.get_liveness_command())
     city.cluster.run(f"ctr -n k8s.io tasks kill --signal SIGCONT {container}")
     city.parks.wait_until_ready()
-    assert "does not answer" in error
+    assert "timed out" in error
 
 
 def test_keys_cannot_run_twice(city: HelmConsortium) -> None:
@@ -285,7 +285,6 @@ def test_values_are_merged_only_if_they_are_valid(city: HelmConsortium) -> None:
     city.follow(UPGRADE)
     housing.wait_in_setup("did you mean result_rows_max?")
     assert housing.read_config(container="setup") == before
-    housing.exec(housing.get_liveness_command(), container="setup")  # closed, as in a state sync
 
     config["limits"] = {"result_rows_max": 5}
     config["console"]["my_data_secret_file"] = config["sources"].pop("residents")["password_file"]
@@ -375,4 +374,4 @@ def test_uninstall_keeps_the_volumes(cluster: KubernetesCluster) -> None:
     cluster.run(f"helm install node {CHART} -n removed --create-namespace")
     cluster.run("helm uninstall node -n removed")
     claims = cluster.get("persistentvolumeclaims -n removed")["items"]
-    assert [claim["metadata"].get("deletionTimestamp") for claim in claims] == [None, None]
+    assert [claim["metadata"].get("deletionTimestamp") for claim in claims] == [None] * 3

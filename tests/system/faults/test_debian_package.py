@@ -14,7 +14,9 @@ pytestmark = [pytest.mark.faults, pytest.mark.extended]
 CHECKS = r"""
 apt-get install --yes --no-install-recommends --reinstall systemd /tmp/concordat.deb
 systemctl is-enabled concordat
-systemd-analyze verify --man=no concordat.service
+systemd-analyze verify --man=no concordat.service concordat-backup@mnt-backups.{service,timer}
+test "$(systemctl is-enabled concordat-backup@.timer)" = disabled
+systemctl enable concordat-backup@mnt-backups.timer
 
 echo "No other program finds the modules, and the commands find no others."
 cd /tmp
@@ -37,6 +39,7 @@ echo "Removing the package leaves the keys."
 apt-get remove --yes concordat
 test ! -e /opt/concordat
 test ! -e /etc/systemd/system/multi-user.target.wants/concordat.service
+test -z "$(find /etc/systemd -name 'concordat-backup@*')"
 ls /var/lib/concordat/keys/*.key
 echo "All checks passed."
 """

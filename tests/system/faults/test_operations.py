@@ -89,7 +89,7 @@ def install_from_source(machine: Machine) -> None:
     machine.run(page_line("useradd"))
     machine.run(page_line("install -d"))
     machine.run(page_line("cp "))
-    machine.run(page_line("systemctl enable"))
+    machine.run(page_line("systemctl enable concordat"))
 
 
 def bootstrap(*machines: Machine) -> dict[str, str]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import pytest
-from support.runbook_commands import read_guide
+from support.runbook_commands import code_blocks, page_line, page_section, read_guide
 from support.write_load import wait_for
 
 from system.faults.machines import Machine, build_package, temporary_site
@@ -162,6 +162,27 @@ def test_wal_database_of_an_application_needs_read_write_paths(machines: list[Ma
     provider.run(add)
     provider.run(f"{sqlite} \"INSERT INTO trees VALUES ('lime')\"")
     assert_is_served(machines, "wal")
+
+
+def test_timer_backs_up_to_the_chosen_destination(machines: list[Machine]) -> None:
+    provider, _ = machines
+    assert "concordat" not in provider.run("systemctl list-timers --all")
+    provider.run("mkdir /mnt/backups")
+    show_log = page_line("journalctl --unit")
+    for line in page_section("Schedule backups"):
+        assert provider.run_unchecked(line).returncode == 0, provider.run(show_log)
+    assert "/mnt/backups/parks.backup" in provider.run(show_log)
+    backup = provider.root / "mnt/backups/parks.backup"
+    assert len(list(backup.parent.iterdir())) == 2, "the backup and the copy of the ledger"
+
+    backup.unlink()
+    [interval] = code_blocks("Schedule backups", "ini")
+    drop_in = provider.root / "etc/systemd/system/concordat-backup@.timer.d/interval.conf"
+    drop_in.parent.mkdir()
+    drop_in.write_text(interval.replace("02:00", "*:*:0/5") + "AccuracySec=1\n")
+    provider.run(page_line("systemctl daemon-reload"))
+    wait_for(backup.exists, "the timer")
+    provider.run("systemctl stop 'concordat-backup@*'")
 
 
 def test_drop_in_of_the_hsm_guide(machines: list[Machine]) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 if __name__ == "__main__":  # before the slow imports: process 1 ignores SIGTERM by default
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 
-from node.config import load_config
+from node.admin.scheduled_backup import list_backup_commands
 from node.errors import NodeError
 
 HOUR_S = 3600
@@ -29,31 +29,41 @@ def find_due_time_s(now_s: float, *, hour: int) -> float:
     return now_s - (now_s - hour * HOUR_S) % (24 * HOUR_S)
 
 
-def back_up(backups: Path, *, due_s: float) -> list[str]:
-    """Write each DEPARTMENT.backup that is missing or older than `due_s`. Return the errors."""
+def back_up(backups: Path, errors: dict[str, str], *, due_s: float) -> dict[str, str]:
+    """Write each DEPARTMENT.backup that is missing or older than `due_s`.
+
+    Args:
+        errors: The previous result. If only the copy of the ledger failed, the backup is not due
+            again until the next day, and its error is kept until then.
+
+    Returns:
+        The error of each department whose last backup failed.
+    """
     try:
-        config = load_config(Path("node.toml"))
+        commands = list_backup_commands(backups)
     except NodeError as error:
-        return [f"the backup failed: {error}\n"]
-    errors = []
-    for department, directory in {config.node.department: ".", **config.hosted_departments}.items():
-        target = backups / f"{department}.backup"
-        command = ["concordat-node", "backup", "--config", f"{directory}/node.toml", str(target)]
+        return errors | {"the node": str(error)}
+    current = {}
+    for file, command in commands.items():
+        department = file.stem
         try:
-            if not target.exists() or target.stat().st_mtime < due_s:
+            if not file.exists() or file.stat().st_mtime < due_s:
                 subprocess.run(command, stderr=subprocess.PIPE, timeout=TIMEOUT_S, check=True)  # noqa: S603
+            elif department in errors:
+                current[department] = errors[department]
         except subprocess.CalledProcessError as error:
-            errors.append(f"the backup of {department} failed: {error.stderr.decode() or error}\n")
+            current[department] = error.stderr.decode() or str(error)
         except (OSError, subprocess.TimeoutExpired) as error:
-            errors.append(f"the backup of {department} failed: {error}\n")
-    return errors
+            current[department] = str(error)
+    return current
 
 
 if __name__ == "__main__":
     _, backups, hour, error_file = sys.argv
-    report = ""
+    errors: dict[str, str] = {}
     while True:
-        time.sleep(RETRY_S if report else POLL_S)  # first, so that a new node can create its vault
-        report = "".join(back_up(Path(backups), due_s=find_due_time_s(time.time(), hour=int(hour))))
+        time.sleep(RETRY_S if errors else POLL_S)  # first, so that a new node can create its vault
+        errors = back_up(Path(backups), errors, due_s=find_due_time_s(time.time(), hour=int(hour)))
+        report = "".join(f"the backup of {name} failed: {text}\n" for name, text in errors.items())
         sys.stderr.write(report)
         Path(error_file).write_text(report, "utf-8")

@@ -43,10 +43,16 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
-{{- range $name := list "env" "envFrom" }}
-{{- with get $.Values $name }}
-{{ $name }}: {{- toYaml . | nindent 2 }}
-{{- end }}
+env:
+  {{- if .Values.backup.enabled }}
+  - name: CONCORDAT_LEDGER_COPY
+    value: /var/lib/ledger-copy
+  {{- end }}
+  {{- with .Values.env }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- with .Values.envFrom }}
+envFrom: {{- toYaml . | nindent 2 }}
 {{- end }}
 volumeMounts:
   - name: data
@@ -59,6 +65,8 @@ volumeMounts:
   {{- if .Values.backup.enabled }}
   - name: backups
     mountPath: /var/lib/backups
+  - name: ledger-copy
+    mountPath: /var/lib/ledger-copy
   {{- end }}
   {{- range $index, $name := .Values.secrets }}
   - name: secret-{{ $index }}

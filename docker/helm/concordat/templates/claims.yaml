@@ -1,6 +1,7 @@
 {{- $claims := dict "data" .Values.persistence }}
 {{- if .Values.backup.enabled }}
 {{- $_ := set $claims "backups" .Values.backup.persistence }}
+{{- $_ := set $claims "ledger-copy" .Values.backup.ledgerCopy }}
 {{- end }}
 {{- range $name, $claim := $claims }}
 {{- if not $claim.existingClaim }}

@@ -64,13 +64,18 @@ spec:
               containerPort: {{ include "concordat.port" .Values.config.rpc.listen }}
             - name: http
               containerPort: {{ include "concordat.port" .Values.config.http.listen }}
+          # Opening a large store takes long, and a restart would not make it faster.
+          startupProbe:
+            tcpSocket:
+              port: http
+            periodSeconds: 2
+            failureThreshold: 2147483647
+          # Not /readyz, which fails for hours while a new node replays the ledger.
           livenessProbe:
-            exec:
-              command:
-                - python3
-                - /run/concordat/chart/liveness.py
-                - {{ include "concordat.scheme" . }}
-                - {{ .Values.config.http.listen | quote }}
+            httpGet:
+              path: /healthz
+              port: http
+              scheme: {{ include "concordat.scheme" . }}
             periodSeconds: 20
             timeoutSeconds: 15
             failureThreshold: 6
@@ -84,7 +89,8 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [concordat-node, maintenance, "on", --timeout-seconds, "{{ int .Values.drainTimeoutSeconds }}"]
+                # A refusal would not keep the pod, but only skip the draining.
+                command: [concordat-node, maintenance, "on", --force, --timeout-seconds, "{{ int .Values.drainTimeoutSeconds }}"]
         {{- if .Values.backup.enabled }}
         - name: backup
           command: [python3, /run/concordat/chart/backup.py]
@@ -112,6 +118,9 @@ spec:
         - name: backups
           persistentVolumeClaim:
             claimName: {{ .Values.backup.persistence.existingClaim | default (print .Release.Name "-backups") | quote }}
+        - name: ledger-copy
+          persistentVolumeClaim:
+            claimName: {{ .Values.backup.ledgerCopy.existingClaim | default (print .Release.Name "-ledger-copy") | quote }}
         {{- end }}
         {{- range $index, $name := .Values.secrets }}
         - name: secret-{{ $index }}
