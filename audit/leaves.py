@@ -33,13 +33,6 @@ def iter_all_leaves(store: KeyValueReader) -> Iterator[bytes]:
         if key != store_keys.leaf_key(LeafIndex(index)):
             raise Malformed("ledger", f"leaf {index} is missing")
         yield leaf
-    check_backfill_complete(store)
-
-
-def check_backfill_complete(store: KeyValueReader) -> None:
-    """Raise Malformed if the store belongs to a new node that is still backfilling."""
-    if store.get(store_keys.BACKFILL_MARK) is not None:
-        raise Malformed("ledger", "it belongs to a new node that is still backfilling older blocks")
 
 
 def read_ledger_id(store: KeyValueReader) -> bytes | None:

@@ -11,7 +11,6 @@ recomputes and compares them.
 | `c` height *                 | certificate of that block (`ledger.checkpoints`)                 |
 | `d` SHA-256                  | leaf index (8) of the first record that carried this document    |
 | `e` Raft index *             | Raft entry and its hash (`replica.raft`)                         |
-| `h` key *                    | value of that key during backfill (`replica.backfill`)           |
 | `i` list's key hash, number  | one item of an append-only list (`ledger.tree`)                  |
 | `l` leaf index               | leaf data                                                        |
 | `m` name *                   | the node's local metadata, listed below                          |
@@ -72,7 +71,6 @@ BLOCK = b"b"
 CERTIFICATE = b"c"
 DOCUMENT = b"d"
 ENTRY = b"e"
-BACKFILL = b"h"
 LIST_ITEM = b"i"
 LEAF = b"l"
 MARK = b"m"
@@ -89,7 +87,7 @@ EVIDENCE = b"x"
 # A *mark* is one entry of the node's local metadata.
 
 FORMAT_MARK = MARK + b"format"
-"""The version of this key layout: `concordat-store/10`."""
+"""The version of this key layout: `concordat-store/11`."""
 
 GENESIS_MARK = MARK + b"genesis"
 """The encoded genesis, which identifies the ledger that the store belongs to."""
@@ -114,12 +112,6 @@ BATCH_MARK = MARK + b"batch"
 
 CAUGHT_UP_MARK = MARK + b"caught-up"
 """Present, with an empty value, once this node has caught up with the ledger for the first time."""
-
-STATE_SYNC_MARK = MARK + b"joining"
-"""Set during state sync (`replica.state_sync`). The store is unusable until that finishes."""
-
-BACKFILL_MARK = MARK + b"joined"
-"""The tip that state sync installed. Present until backfill has fetched all earlier blocks."""
 
 FIRST_ENTRY_MARK = MARK + b"first-entry"
 """Start of the retained Raft log: index, term and hash of the entry just before its first."""
@@ -165,11 +157,6 @@ def document_key(digest: bytes) -> bytes:
 def entry_key(raft_index: int) -> bytes:
     """Return the key of a Raft entry."""
     return ENTRY + _number(raft_index)
-
-
-def backfill_key(key: bytes) -> bytes:
-    """Return the key under which backfill stores its copy of `key` (`replica.backfill`)."""
-    return BACKFILL + key
 
 
 def list_item_key(list_hash: bytes, *, number: int) -> bytes:

@@ -8,7 +8,7 @@ that cover the leaves from left to right, one per set bit of the tree size, larg
 range never has more than 63 hashes.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from typing import Annotated, TypeAlias
 
@@ -89,17 +89,6 @@ class CompactRange(msgspec.Struct, frozen=True):
 def leaf_hashes(items: Sequence[bytes]) -> list[bytes]:
     """Return the `leaf_hash` of each item."""
     return [sha256(b"\x00" + item).digest() for item in items]
-
-
-def compact_range(nodes: NodeReader, size: TreeSize) -> CompactRange:
-    """Read the compact range of the first `size` leaves from a tree's nodes."""
-    hashes: list[bytes] = []
-    begin = 0
-    for level in range(size.bit_length() - 1, -1, -1):
-        if size >> level & 1:
-            hashes.append(nodes(level, begin >> level))
-            begin += 1 << level
-    return CompactRange(size, tuple(hashes))
 
 
 def root_of(leaves: Sequence[bytes]) -> bytes:
@@ -221,14 +210,6 @@ TILE_ROOTS_MAX = 4_096
 
 TILE_CACHE_SIZE = 64
 """Size of a node reader's cache of decoded tiles, about 17 KiB each."""
-
-
-def edge_tiles(size: TreeSize) -> Iterator[tuple[int, int]]:
-    """Yield level and index of each full tile that `RightEdge.rebuild` reads, in order."""
-    for level in range(LEVELS_MAX - 1):
-        count = size >> (TILE_HEIGHT * (level + 1))
-        for index in range(count - count % TILE_WIDTH, count):
-            yield level, index
 
 
 class RightEdge:

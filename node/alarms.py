@@ -37,9 +37,9 @@ ALARMS: dict[str, Explanation] = {
     ),
     "anchor-mismatch": Explanation(
         "The voters of this node's trust anchor, `voters.json`, have not certified its ledger. "
-        "Either the node is far behind, or it has followed a ledger that former voters forged.",
-        "If the alarm does not clear once the node is connected, stop the node, and compare its "
-        "data directory with a member's node that you trust, using `concordat audit compare`.",
+        "It may have followed a ledger that former voters forged, so it is not ready.",
+        "Stop the node, and compare its data directory with a member's node that you trust, using "
+        "`concordat audit compare`.",
     ),
     "rolled-back": Explanation(
         "The store is older than this node's own votes or signatures: a backup was restored.",

@@ -11,7 +11,6 @@ from itertools import zip_longest
 from typing import Literal
 
 from audit.leaves import (
-    check_backfill_complete,
     compute_roots,
     iter_all_leaves,
     iter_contiguous_leaves,
@@ -154,11 +153,7 @@ def compare_checkpoint(checkpoint: Checkpoint, store: KeyValueReader) -> Relatio
     Returns:
         "same" if it is the ledger's head, "prefix" if the ledger extends it, "fork" if the roots
         differ, and "unknown" if the ledger is too short to tell.
-
-    Raises:
-        Malformed: The store is still backfilling older blocks.
     """
-    check_backfill_complete(store)
     roots = compute_roots(store, [checkpoint.tree_size])
     if checkpoint.tree_size not in roots:
         return "unknown"

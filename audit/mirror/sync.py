@@ -218,9 +218,9 @@ class _Sync:
                 raise _Rejected(Finding("certificate-invalid", location, str(error))) from None
             if newest.height <= self._height or _read_last_leaf(source, newest.tree_size):
                 break
-        if newest is None or not newest.height or source.get(store_keys.BACKFILL_MARK) is not None:
+        if newest is None or not newest.height:
             raise MirrorError(
-                f"{self._location} has no certified block, or is still backfilling older blocks",
+                f"{self._location} has no certified block",
                 "Try again later, or use another node.",
             )
         if newest.ledger_id != self._genesis.ledger_id:

@@ -23,12 +23,6 @@ FINDINGS: dict[str, Explanation] = {
         "The ledger does not belong to this genesis file. This does not indicate misbehaviour.",
         "Use this ledger's genesis file, and confirm its fingerprint by telephone.",
     ),
-    "blocks-missing": Explanation(
-        "The copy is from a new node that is still backfilling older blocks. This does not "
-        "indicate misbehaviour.",
-        "Use a copy from another node, or copy this one again once `blocks_missing` in GET "
-        "/v1/status is 0.",
-    ),
     "malformed-leaf": Explanation(
         "A leaf is neither a record nor a block header that this version can parse.",
         "Upgrade to the newest version. If the finding persists: "

@@ -8,7 +8,6 @@ KEY_KINDS: dict[bytes, str] = {
     store_keys.CERTIFICATE: "certificate",
     store_keys.DOCUMENT: "document",
     store_keys.ENTRY: "Raft entry",
-    store_keys.BACKFILL: "historical value",
     store_keys.LIST_ITEM: "list item",
     store_keys.LEAF: "leaf",
     store_keys.MARK: "mark",

@@ -7,7 +7,6 @@ limited in both leaves and bytes, so memory use is bounded.
 from collections import deque
 from collections.abc import Callable, Iterator
 
-from audit.leaves import check_backfill_complete
 from audit.verify.segments import (
     Leaf,
     Segment,
@@ -72,9 +71,7 @@ def read_leaves(source: KeyValueReader) -> Iterator[Leaf]:
 
     Raises:
         SourceUnreadable: The source failed.
-        Malformed: The store is still backfilling older blocks.
     """
-    check_backfill_complete(source)
     for segment, verification in verify_segments(source, verify_inline, signatures=False, ahead=0):
         yield from parse_verified_leaves(segment, verification)
 

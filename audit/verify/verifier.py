@@ -36,7 +36,7 @@ from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import Leaf, SegmentSubmitter, parse_verified_leaves, verify_inline
 from audit.verify.spill import ScratchStore, ScratchTable
 from contracts.consortium import check_genesis, get_node, next_config_change
-from contracts.state_machine import Candidate, parse_tip, successor_tip, tip_after
+from contracts.state_machine import Candidate, successor_tip, tip_after
 from contracts.successor_ledger import check_predecessor_end
 from ledger import store_keys
 from ledger.anchors import Anchor
@@ -57,7 +57,7 @@ _CODES_BY_STEP = {
     "genesis": ("genesis-invalid", "ledger-mismatch"),
     "files": ("file-corrupt", "store-unreadable"),
     "leaves": ("malformed-leaf", "bad-signature", "attachment-mismatch"),
-    "blocks": ("blocks-missing", "broken-link", "incomplete-block"),
+    "blocks": ("broken-link", "incomplete-block"),
     "contracts": ("record-refused", "wrong-block"),
     "store": ("key-missing", "value-mismatch", "key-unexpected", "metadata-invalid"),
     "raft-log": ("entry-invalid",),
@@ -333,17 +333,6 @@ class Verifier:
             raise _Abort
         if stored != self._genesis.genesis_bytes:
             self._add_finding("ledger-mismatch", "store", "it has a different genesis")
-            raise _Abort
-        self._check_backfill_complete()
-
-    def _check_backfill_complete(self) -> None:
-        """Abort with a finding if the node joined by state sync and is still backfilling."""
-        synced_tip = self._source.get(store_keys.BACKFILL_MARK)
-        if synced_tip is not None:
-            backfill_tip = self._source.get(store_keys.backfill_key(store_keys.TIP_MARK))
-            first = 1 if backfill_tip is None else parse_tip(backfill_tip).height + 1
-            last = parse_tip(synced_tip).height
-            self._add_finding("blocks-missing", "store", f"blocks {first} to {last}")
             raise _Abort
 
     # Steps 3 to 5.

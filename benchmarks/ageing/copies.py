@@ -79,9 +79,9 @@ def measure_join(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
 def _has_ledger(node: Department, height: int) -> bool:
     try:
         status = node.client("operator").get("/v1/status")
-    except CommandError:  # it is starting, or restarting from a snapshot
+    except CommandError:  # it is starting
         return False
-    return status["height"] >= height and not status["blocks_missing"]
+    return status["height"] >= height and status["has_caught_up"]
 
 
 def _format_start(period: int) -> str:

@@ -92,7 +92,7 @@ _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 
 _ID = re.compile("[0-9a-f]{64}")
 
-LAG_CODES = frozenset({"node-behind", "not-found", "blocks-missing"})
+LAG_CODES = frozenset({"node-behind", "not-found"})
 """Error codes that replication lag can cause.
 
 A department may run several nodes behind a load balancer, so consecutive requests may reach nodes

@@ -423,7 +423,6 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "consensus.messages",
         "consensus.types:LogEntry",
         "node.replication.replica.messages",
-        "node.replication.replica.state_sync",
     ),
     "stored evidence formats": partial(describe_formats, "ledger.evidence"),
     "proof file formats": partial(describe_formats, "audit.proofs.format"),

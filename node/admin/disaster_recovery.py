@@ -289,6 +289,7 @@ def migrate(
                 set_aside += _set_aside_derived_data(
                     department_config.path(department_config.node.spool), suffix
                 )
+        _keep_caught_up_mark(data, staging)
         set_aside += _retire_store(data, suffix)
         keys = config.path(config.node.keys)
         (keys / "watermark").unlink(missing_ok=True)
@@ -375,11 +376,24 @@ def _retire_store(data: Path, suffix: str) -> tuple[Path, ...]:
     """Mark the old store so that it can never rejoin the old ledger, and move it aside."""
     if not data.exists():
         return ()
-    with closing(LedgerStore(data)) as store:
-        puts = {store_keys.KEY_DISABLED_MARK: ReplicaStatus.SUPERSEDED.value.encode("ascii")}
-        watermark = ports.Watermark(store.batch_number + 1, 0, None, 0)
-        store.write(ports.Batch(store.batch_number + 1, puts, (), watermark))
+    _write_mark(data, store_keys.KEY_DISABLED_MARK, ReplicaStatus.SUPERSEDED.value.encode("ascii"))
     return move_aside(data, suffix)
+
+
+def _keep_caught_up_mark(data: Path, successor: Path) -> None:
+    """Let a surviving node serve the old ledger to the others before the successor has a quorum."""
+    if not data.exists():
+        return
+    with closing(LedgerStore(data)) as store:
+        mark = store.get(store_keys.CAUGHT_UP_MARK)
+    if mark is not None:
+        _write_mark(successor, store_keys.CAUGHT_UP_MARK, mark)
+
+
+def _write_mark(data: Path, key: bytes, value: bytes) -> None:
+    with closing(LedgerStore(data)) as store:
+        watermark = ports.Watermark(store.batch_number + 1, 0, None, 0)
+        store.write(ports.Batch(store.batch_number + 1, {key: value}, (), watermark))
 
 
 def newest_certificate(source: KeyValueReader) -> Certificate | None:

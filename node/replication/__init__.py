@@ -10,7 +10,7 @@ Start with `node.replication.replica.replica`.
     storage/           the ledger's store, and the stores that the other parts build on
     credentials/       private keys, and the signing of records
     runtime/           drives the replica with a real network, disk and clock
-    sync/              fetches blocks and snapshots for a node that no leader replicates to
+    sync/              fetches blocks for a node that no leader replicates to
     announcer          records this node's address and supported rules version
     successor_ledger   leaves a ledger that the consortium has replaced
     witness_client     has witnesses cosign the checkpoints

@@ -24,6 +24,7 @@ async def announce(node: Node, signer: RecordSigner) -> None:
 
     This waits until the node is a member. A refused record is retried with exponential backoff.
     """
+    await node.clock_guard.wait_until_trusted()
     node_id = node.identity.node_id
     backoff_s = BACKOFF_INITIAL_S
     async for _ in node.events.heights(0, certified=False):

@@ -8,26 +8,23 @@ from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import SUCCESSOR_GENESIS_METHOD
 from node.replication.successor_ledger import create_genesis_handler, watch_for_successor
 from node.replication.sync.block_fetcher import BLOCKS_METHOD, BlockFetcher
-from node.replication.sync.snapshot_transfer import SnapshotServer
+from node.replication.sync.first_sync import complete_first_sync
 from node.replication.witness_client import WitnessClient
 
 
 def set_up_replication(lifecycle: Lifecycle, signer: RecordSigner) -> None:
-    """Announce the node, exchange blocks and snapshots, and watch for a successor ledger."""
+    """Announce the node, exchange blocks, and watch for a successor ledger."""
     node = lifecycle.node
-    lifecycle.add_worker(partial(announce, node, signer))
+    lifecycle.add_worker(partial(announce, node, signer), start_immediately=True)
 
     block_fetcher = BlockFetcher(node)
     lifecycle.add_rpc_handlers({BLOCKS_METHOD: block_fetcher.serve})
-    lifecycle.add_worker(block_fetcher.run, needs_trusted_clock=False)
-    lifecycle.add_worker(block_fetcher.follow_members)
-
-    snapshot_server = SnapshotServer(node)
-    lifecycle.add_rpc_handlers(snapshot_server.handlers)
-    lifecycle.add_worker(snapshot_server.run, needs_trusted_clock=False)
+    lifecycle.add_worker(block_fetcher.run, start_immediately=True)
+    lifecycle.add_worker(block_fetcher.follow_members, start_immediately=True)
+    lifecycle.add_worker(partial(complete_first_sync, node), start_immediately=True)
 
     lifecycle.add_out_of_service_handler(SUCCESSOR_GENESIS_METHOD, create_genesis_handler(node))
-    lifecycle.add_worker(partial(watch_for_successor, node), needs_trusted_clock=False)
+    lifecycle.add_worker(partial(watch_for_successor, node), start_immediately=True)
 
 
 def set_up_witnesses(lifecycle: Lifecycle) -> WitnessClient:

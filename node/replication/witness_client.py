@@ -101,7 +101,6 @@ class WitnessClient:
         if not self._witnesses:
             return
         settings = self._node.config.witness
-        await self._node.wait_for_backfill()
         async with Outgoing.from_config(self._node.config).create_async_client() as http:
             step = partial(self._submit_new_certificate, http)
             await run_periodically(step, interval_s=settings.interval_ms / 1_000)

@@ -1,6 +1,5 @@
 """A consortium without sources or grants, and sample records to submit to it."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hashlib import sha256
@@ -63,8 +62,7 @@ def create_configs(folder: Path, *departments: str, voter_count: int | None = No
 async def single_node(folder: Path) -> AsyncIterator[DepartmentContext]:
     (configuration,) = create_configs(folder, "housing")
     async with run_node(load_config(configuration)) as department:
-        while await department.node.read_barrier(timeout_s=20) is None:
-            await asyncio.sleep(0)
+        await department.node.wait_until_caught_up()
         yield department
 
 

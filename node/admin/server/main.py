@@ -1,4 +1,4 @@
-"""Runs a node with its HTTP server, and handles signals and restarts after a state sync."""
+"""Runs a node with its HTTP server, and handles signals."""
 
 import asyncio
 import gc
@@ -6,19 +6,11 @@ import signal
 import socket
 from collections.abc import Callable
 
-import structlog
-
 from node.admin.server.http_server import HttpServer
 from node.admin.server.reload import hot_reload
 from node.admin.server.setup import validate_setup
 from node.admin.server.wiring import run_node
 from node.config import Config, parse_address
-from node.replication.replica.errors import StateSyncDiverged
-from node.replication.sync.snapshot_transfer import (
-    NO_SOURCE,
-    open_store_unless_stopped,
-    wait_for_snapshot_source,
-)
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
 from node.web.handlers.context import DepartmentContext
@@ -29,9 +21,6 @@ GC_THRESHOLD = 20_000
 
 With Python 3.11's default, the collector would pause the event loop 28 times as often.
 """
-
-
-log = structlog.get_logger("concordat")
 
 
 async def serve(
@@ -55,41 +44,11 @@ async def serve(
         loop.add_signal_handler(signal_number, stop.set)
     loop.add_signal_handler(signal.SIGHUP, sighup.set)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])  # see `node.admin.launcher`
-    snapshot_source: str | None = None
-    while not stop.is_set():
-        snapshot_source = await _serve_once(
-            config, ready, snapshot_source, stop=stop, sighup=sighup
-        )
-        if snapshot_source is None:
-            return
-        log.info("restarting the node", address=snapshot_source)
-
-
-async def _serve_once(
-    config: Config,
-    ready: Callable[[DepartmentContext], None] | None,
-    snapshot_source: str | None,
-    *,
-    stop: asyncio.Event,
-    sighup: asyncio.Event,
-) -> str | None:
-    """Run the node until `stop` is set or it has to restart for a state sync.
-
-    Args:
-        snapshot_source: Address of the peer to sync the state from before starting, or `NO_SOURCE`
-            to replay all blocks. None for a normal start.
-
-    Returns:
-        The `snapshot_source` for the next run, or None to exit.
-    """
     certificate = HttpCertificate(config)
     http_socket = bind_http_socket(config.http.listen)
     try:
-        store = await open_store_unless_stopped(stop, config, snapshot_source)
-        if store is None:
-            return None
         async with (
-            run_node(config, store) as department,
+            run_node(config) as department,
             hot_reload(department, certificate, sighup),
         ):
             server = HttpServer(department, http_socket, tls=lambda: certificate.context)
@@ -99,25 +58,15 @@ async def _serve_once(
                 http_socket.listen()  # clients may connect before the server task has started
                 ready(department)
             failed = department.node.failed
-            finding_source = asyncio.create_task(
-                wait_for_snapshot_source(department.node, tried=snapshot_source is not None)
-            )
             stopping = asyncio.create_task(stop.wait())
-            exit_conditions = (failed, finding_source, serving, stopping)
+            exit_conditions = (failed, serving, stopping)
             await asyncio.wait(exit_conditions, return_when=asyncio.FIRST_COMPLETED)
-            snapshot_source = finding_source.result() if finding_source.done() else None
-            finding_source.cancel()
             stopping.cancel()
             department.node.events.stop()
             server.stop()
             await serving
             if failed.done():
-                error = failed.result()
-                if isinstance(error, StateSyncDiverged):
-                    log.warning("state sync diverged; replaying all blocks instead", why=str(error))
-                    return NO_SOURCE
-                raise error
-        return snapshot_source
+                raise failed.result()
     finally:
         gc.unfreeze()  # otherwise libraries report frozen objects as leaked at exit
         http_socket.close()

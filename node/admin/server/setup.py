@@ -9,7 +9,6 @@ import os
 import tempfile
 from contextlib import closing
 
-from ledger import store_keys
 from node.config import SECRET_SETTINGS, Config, load_hosted_config, parse_address
 from node.errors import ConfigInvalid, IdentityInvalid, Unavailable
 from node.gateway.exchange import vault
@@ -124,11 +123,10 @@ def _validate_stores(config: Config, departments: list[Config]) -> None:
         copy_database(config.path(config.node.data), corruption_remedy=StoreCorrupt.remedy) as copy,
         closing(LedgerStore(copy)) as store,
     ):
-        if store.get(store_keys.STATE_SYNC_MARK) is None:  # otherwise the node starts it afresh
-            buffer = WriteBuffer(store, last_batch_number=store.batch_number)
-            nonces = NonceFilter(store, size_bytes=1)
-            chain = Chain(genesis, buffer, nonces=nonces, dirty_pages_max=1)
-            check_membership(config, node_id, chain.view)
+        buffer = WriteBuffer(store, last_batch_number=store.batch_number)
+        nonces = NonceFilter(store, size_bytes=1)
+        chain = Chain(genesis, buffer, nonces=nonces, dirty_pages_max=1)
+        check_membership(config, node_id, chain.view)
     for each in departments:
         for name, remedy in _SPOOL_DATABASES.items():
             with copy_database(each.path(each.node.spool) / name, corruption_remedy=remedy) as copy:

@@ -33,7 +33,6 @@ from node.replication.credentials.identity import Identity, load_identity
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import Node
-from node.replication.storage.leveldb import LedgerStore
 from node.replication.wiring import set_up_replication, set_up_witnesses
 from node.web.handlers.context import DepartmentContext, SharedComponents
 from node.web.handlers.service_files import set_up_service_files
@@ -44,18 +43,13 @@ from node.web.tokens import TokenStore
 
 
 @contextlib.asynccontextmanager
-async def run_node(
-    config: Config, store: LedgerStore | None = None
-) -> AsyncIterator[DepartmentContext]:
+async def run_node(config: Config) -> AsyncIterator[DepartmentContext]:
     """Run a node, including peer connections and data exchange, but without the HTTP server.
-
-    Args:
-        store: The node's store, if it is already open.
 
     Raises:
         NodeError: The node cannot start.
     """
-    async with contextlib.aclosing(Lifecycle(Node(config, store))) as lifecycle:
+    async with contextlib.aclosing(Lifecycle(Node(config))) as lifecycle:
         owner = await _set_up_node(lifecycle, config)
         await lifecycle.start()
         yield owner

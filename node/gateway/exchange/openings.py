@@ -55,7 +55,7 @@ def export_openings(
     """Yield the openings of the exchanges that this node served as provider. Blocking.
 
     Args:
-        view: The state of a store that has all blocks.
+        view: The node's ledger.
         provider: The department that owns the vault.
         grant_id: Only exchanges under this grant, or None for all.
         queries: Include each request and the tag proofs of the data subjects that it names. This

@@ -104,7 +104,6 @@ class AutoApprover:
 
     async def run(self) -> None:
         """Decide requests until cancelled. Decisions already submitted still reach the ledger."""
-        await self._node.wait_for_backfill()  # policies are stored in older blocks
         self._node.events.grant_request_listeners.append(self._on_grant_request)
         try:
             await self._decide_all()

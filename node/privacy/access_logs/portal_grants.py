@@ -57,7 +57,6 @@ class PortalGrantManager:
 
     async def run(self) -> None:
         """Call `reconcile` every `POLL_INTERVAL_S`."""
-        await self._node.wait_for_backfill()
         await run_periodically(self.reconcile, interval_s=POLL_INTERVAL_S)
 
     async def reconcile(self) -> None:

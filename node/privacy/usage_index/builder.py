@@ -184,14 +184,13 @@ class IndexBuilder:
         return await in_thread(run_time_slice, executor=self._executor)
 
     async def run_periodically(self, step: Step, *, interval_s: float = RETRY_S) -> None:
-        """Repeat a step that uses this builder, once the node has all blocks.
+        """Repeat a step that uses this builder.
 
         Cancellation interrupts the thread, which may be working, sleeping or waiting for a node.
 
         Args:
             interval_s: Omit it if the step always returns the time until its next run.
         """
-        await self._node.wait_for_backfill()
         poller = asyncio.create_task(run_periodically(step, interval_s=interval_s))
         try:
             await asyncio.wait([poller])

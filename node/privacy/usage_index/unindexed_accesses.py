@@ -254,7 +254,7 @@ class AccessTableUpdater:
             return await self._update(self._disclosed, period)
 
     async def _update(self, partition: _Partition, period: Period) -> bool:
-        await self._node.wait_for_backfill()
+        await self._node.wait_until_caught_up()
         async with partition.lock:
             now_ms = self.disclosed_ms() if partition.is_disclosed else self._settled_ms()
             # Even if the clock goes back, no grant may be in both partitions.

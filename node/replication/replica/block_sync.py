@@ -129,12 +129,10 @@ class BlockServer:
         """Return the next blocks for a peer, up to the store's `durable` progress.
 
         Returns:
-            None if the peer is ahead of this node or rate limited, or if this node has not finished
-            its backfill.
+            None if the peer is ahead of this node or rate limited.
         """
         count = self._response_counts.get(peer, 0)
-        is_behind = request.height > durable.height or self._chain.snapshot_height
-        if is_behind or count >= RESPONSES_PER_TICK_MAX:
+        if request.height > durable.height or count >= RESPONSES_PER_TICK_MAX:
             return None
         self._response_counts[peer] = count + 1
         target = self._certificate_after(request.height, durable.certificate)
@@ -297,6 +295,7 @@ class BlockSync:
 
     Attributes:
         target_height: The height to reach, or 0 if no sync is needed.
+        certified_height: The height of the last certificate that proved blocks, or 0.
         pending: Verified blocks to execute, in order. The first one follows the chain's tip.
         last_error: Why the last blocks received were unusable. Empty if they were usable or none
             are needed.
@@ -315,6 +314,7 @@ class BlockSync:
         "_query",
         "_verified_tip",
         "_verify_signature",
+        "certified_height",
         "last_error",
         "pending",
         "target_height",
@@ -333,6 +333,7 @@ class BlockSync:
         self._node_id = node_id
         self._chain = chain
         self.target_height = 0
+        self.certified_height = 0
         self.last_error = ""
         self.pending: deque[VerifiedBlock] = deque()
         self._pending_bytes = 0
@@ -488,6 +489,7 @@ class BlockSync:
             self.last_error = str(error) if message.blocks else ""
             return self._find_conflict(start, message) or ()
         self.last_error = ""
+        self.certified_height = certificate.height
         self._verified_tip = end
         self.pending.extend(verified)
         self._pending_bytes += sum(len(raw) for block in verified for raw in block.records)

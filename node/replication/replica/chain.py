@@ -30,7 +30,7 @@ from ledger.checkpoints import Checkpoint
 from ledger.codec import encode
 from ledger.errors import Malformed, OlderFormatVersion
 from ledger.genesis import GenesisFile
-from ledger.records import Record, parse_leaf
+from ledger.records import Record
 from ledger.state_tree import StateTree, changed_keys, unflushed_pages
 from ledger.store_keys import RecordLocation, find_record, hash_key
 from ledger.tree import RightEdge
@@ -38,7 +38,7 @@ from ledger.types import Height, LeafIndex, TreeSize
 from node.replication.replica.errors import StoreCorrupt, StoreTooNew
 from node.replication.replica.nonce_filter import NonceFilter
 from node.replication.replica.ports import Clock
-from node.replication.replica.write_buffer import StoreView
+from node.replication.replica.write_buffer import WriteBuffer
 
 FLUSH_FACTOR = 4
 """Pages that a block flushes per page that it changed, or in total if it changed none."""
@@ -73,7 +73,7 @@ class DirtyPages:
         "_flushing_height",
     )
 
-    def __init__(self, buffer: StoreView, *, dirty_pages_max: int) -> None:
+    def __init__(self, buffer: WriteBuffer, *, dirty_pages_max: int) -> None:
         self._buffer = buffer
         self._dirty: dict[bytes, bytes] = {}
         self._flushing: dict[bytes, bytes] = {}
@@ -128,24 +128,8 @@ class DirtyPages:
         self._flushed_height = height
 
 
-STORE_NAME, STORE_VERSION = b"concordat-store/", 10
+STORE_NAME, STORE_VERSION = b"concordat-store/", 11
 """The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
-
-
-def initial_metadata(
-    genesis: GenesisFile, tip: Tip, *, voter_change_height: int
-) -> dict[bytes, bytes]:
-    """Return the metadata entries of a store that starts at `tip`.
-
-    Args:
-        voter_change_height: The last height up to `tip` that may have changed the voters.
-    """
-    return {
-        store_keys.FORMAT_MARK: b"%b%d" % (STORE_NAME, STORE_VERSION),
-        store_keys.GENESIS_MARK: genesis.genesis_bytes,
-        store_keys.TIP_MARK: tip.to_bytes(),
-        store_keys.VOTERS_MARK: voter_change_height.to_bytes(8, "big"),
-    }
 
 
 CACHED_VALUES_MAX = 4_096
@@ -167,13 +151,10 @@ GRANT_REQUEST_KINDS = ("grant.request", "grant.amend", "policy.publish")
 class Chain:
     """The executed ledger, stored through a write buffer.
 
-    Invariant: the buffer holds exactly genesis and the blocks 1 … tip.height, or the blocks from
-    `snapshot_height` on.
+    Invariant: the buffer holds exactly genesis and the blocks 1 … tip.height.
 
     Attributes:
         view: The state as of the tip.
-        snapshot_height: 0 if all blocks are present. Otherwise the height of the state sync
-            snapshot, below which blocks may be missing (`node.replication.replica.backfill`).
         voter_change_height: No block above this height changed the voters.
         grant_request_height: No block above this height requests or amends a grant.
     """
@@ -190,7 +171,6 @@ class Chain:
         "_state_cache",
         "_state_tree",
         "grant_request_height",
-        "snapshot_height",
         "tip",
         "view",
         "voter_change_height",
@@ -199,7 +179,7 @@ class Chain:
     def __init__(
         self,
         genesis: GenesisFile,
-        buffer: StoreView,
+        buffer: WriteBuffer,
         *,
         nonces: NonceFilter,
         dirty_pages_max: int,
@@ -233,8 +213,6 @@ class Chain:
             self._check_metadata()
             self.tip = parse_tip(stored)
             self._restore_pages()
-        snapshot_mark = buffer.get(store_keys.BACKFILL_MARK)
-        self.snapshot_height = 0 if snapshot_mark is None else parse_tip(snapshot_mark).height
         self.voter_change_height = self._load_voter_change_height()
         self.grant_request_height = self.tip.height
         self._right_edge = RightEdge.rebuild(
@@ -250,19 +228,6 @@ class Chain:
         """Like `locate`, but uses the nonce filter to skip the store lookup for a new record."""
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
         return None if self._nonces.is_new(nonce) else self.locate(record.record_id)
-
-    def reuses_expired_nonce(self, record: Record) -> bool:
-        """Return True if the ledger has an expired record with the same key and nonce.
-
-        Nodes that used state sync may not know such a nonce
-        (`node.replication.replica.state_sync`).
-        """
-        nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
-        encoded_index = None if self._nonces.is_new(nonce) else self._buffer.get(nonce)
-        if encoded_index is None:
-            return False
-        earlier = parse_leaf(self.leaf(LeafIndex(store_keys.read_number(encoded_index))))
-        return earlier.header.valid_until_ms <= self.tip.time_ms
 
     def locate(self, record_id: bytes) -> RecordLocation | None:
         """Return the location of a record, or None if it is not in the ledger."""
@@ -315,8 +280,8 @@ class Chain:
         )
 
     def checkpoint_at(self, height: Height) -> Checkpoint | None:
-        """Return the checkpoint after a block, or None if `height` is 0 or not stored here."""
-        if not max(1, self.snapshot_height) <= height <= self.tip.height:
+        """Return the checkpoint after a block, or None if `height` is 0 or above the tip."""
+        if not 1 <= height <= self.tip.height:
             return None
         if height == self.tip.height:
             return self.checkpoint()
@@ -434,11 +399,6 @@ class Chain:
             raise StoreCorrupt("the root of the state tree does not match the tip")
 
     def _init_from_genesis(self) -> Tip:
-        if self._buffer.get(store_keys.STATE_SYNC_MARK) is not None:
-            raise StoreCorrupt(
-                "the store holds a partial state from an interrupted state sync",
-                remedy="Start the node, which restarts the state sync.",
-            )
         if self._genesis.predecessor is not None:
             raise StoreCorrupt(
                 "this is a successor ledger, and its predecessor is not in the store",
@@ -458,7 +418,14 @@ class Chain:
         )
 
     def _write_metadata(self, genesis: GenesisFile, tip: Tip) -> Tip:
-        self._buffer.put_all(initial_metadata(genesis, tip, voter_change_height=tip.height))
+        self._buffer.put_all(
+            {
+                store_keys.FORMAT_MARK: b"%b%d" % (STORE_NAME, STORE_VERSION),
+                store_keys.GENESIS_MARK: genesis.genesis_bytes,
+                store_keys.TIP_MARK: tip.to_bytes(),
+                store_keys.VOTERS_MARK: tip.height.to_bytes(8, "big"),
+            }
+        )
         return tip
 
     def _load_voter_change_height(self) -> int:
@@ -527,7 +494,7 @@ class _StateView:
 
     __slots__ = ("_buffer", "_cache")
 
-    def __init__(self, buffer: StoreView, cache: dict[bytes, bytes | None]) -> None:
+    def __init__(self, buffer: WriteBuffer, cache: dict[bytes, bytes | None]) -> None:
         self._buffer = buffer
         self._cache = cache
 

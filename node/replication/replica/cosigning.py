@@ -737,7 +737,7 @@ class Cosigner:
             for _, value in self._scan(store_keys.OWN_SIGNATURE)
             for signature in [SIGNED_CHECKPOINT.decode(value)]
         }
-        first = max(self.certified_height + 1, self._chain.snapshot_height)
+        first = self.certified_height + 1
         last = self._chain.voter_change_height
         changes = {
             height

@@ -31,16 +31,6 @@ class StoreTooNew(NodeError):
         )
 
 
-class StateSyncDiverged(NodeError):
-    """A certificate contradicts a node that used state sync and has not finished its backfill.
-
-    A member has reused a nonce that is older than the last day. The node has not signed anything
-    yet, so `node.admin.server` recovers by executing every block from genesis.
-    """
-
-    remedy = "Restart the node. Its key is still usable."
-
-
 class LedgerDiverged(NodeError):
     """A certified block produced a different result on this node, which discards it."""
 

@@ -126,7 +126,7 @@ class Membership:
         """
         node_state = get_node(self._chain.view, node)
         assert node_state is not None and node_state.retired_height is not None, "it is departing"
-        height = max(node_state.retired_height, self._chain.snapshot_height)
+        height = node_state.retired_height
         while node in _all_voters(self._chain.voters_at(Height(height))):
             height += 1
         return Height(height)
@@ -348,7 +348,7 @@ class Executor:
         candidates = self._mempool.candidates(block.records)
         if candidates is None or not self._block_sync.validate_attachments(candidates):
             return False
-        appended = execute_verified(self._chain, block, candidates)
+        appended = _execute_verified(self._chain, block, candidates)
         self._iteration_cost += _execution_cost(candidates)
         self._mempool.on_executed(appended, block.records, candidates)
         self._finish_synced_block(block, appended)
@@ -386,7 +386,7 @@ class Executor:
             self._raft.install(point, self._membership.configuration())
 
 
-def execute_verified(
+def _execute_verified(
     chain: Chain, block: VerifiedBlock, candidates: Sequence[Candidate]
 ) -> AppendedBlock:
     """Execute a verified block after the chain's tip.

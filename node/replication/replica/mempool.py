@@ -34,7 +34,7 @@ from consensus import Raft, Role
 from contracts.state_machine import Candidate, parse_candidate
 from ledger.attachments import ITEMS_MAX
 from ledger.quotas import FairQuota
-from ledger.records import RECORD_BYTES_MAX, Record, parse_record
+from ledger.records import RECORD_BYTES_MAX, Record
 from ledger.types import LeafIndex, NodeId
 from node.replication.replica import ports
 from node.replication.replica.chain import AppendedBlock, Chain
@@ -534,29 +534,13 @@ class Mempool:
     def tick(self) -> None:
         """Resend overdue records, and reject those that have expired."""
         self._tick += 1
-        if self._raft.leader is not None:
-            self._resend(self._pending.overdue(tick=self._tick))
+        if self._raft.leader is not None and (overdue := self._pending.overdue(tick=self._tick)):
+            self._forward(overdue)
         for record_id in self._pending.expired(time_ms=self._chain.tip.time_ms):
             self._settle_pending(
                 record_id, ports.Rejected("expired", "it expired before any block included it")
             )
         self._verification.tick()
-
-    def _resend(self, overdue: Sequence[bytes]) -> None:
-        """Forward records again, but reject those whose nonce has turned out to be used.
-
-        The leader would drop them (see `_enqueue`).
-        """
-        remaining = []
-        for raw in overdue:
-            record = parse_record(raw)
-            if self._chain.reuses_expired_nonce(record):
-                refusal = ports.Rejected("replayed", record.header.nonce.hex())
-                self._settle_pending(record.record_id, refusal)
-            else:
-                remaining.append(raw)
-        if remaining:
-            self._forward(remaining)
 
     def submit(self, record: Record, sender: ports.Sender = "") -> bytes | ports.Rejected:
         """Accept a record from a local client. Returns its id, or the reason for rejecting it."""
@@ -627,10 +611,6 @@ class Mempool:
             self.prefetch(raws)
         return verified
 
-    def evict(self, raws: Iterable[bytes]) -> None:
-        """Evict the records of a backfilled block from the verification cache."""
-        self._verification.evict(raws)
-
     def _process_verified(self, raw: bytes) -> None:
         """Process a verified record, which may have been both forwarded and submitted locally."""
         sender = self._forwarded.release(raw)
@@ -650,9 +630,6 @@ class Mempool:
         elif verified is not None and not verified.signature_valid:
             detail = "the signature does not match the key and header"
             self._settle(record.record_id, ports.Rejected("bad-signature", detail))
-        elif self._chain.reuses_expired_nonce(record):
-            refusal = ports.Rejected("replayed", record.header.nonce.hex())
-            self._settle(record.record_id, refusal)
         else:
             if not self._pending.add(record, raw, tick=self._tick):
                 self._capacity.release(raw)  # already pending, with different bytes
@@ -744,18 +721,13 @@ class Mempool:
         return True
 
     def _enqueue(self, raw: bytes, sender: ports.Sender) -> None:
-        """Queue a verified record if this node is the leader and it is not yet in the ledger.
-
-        A record that reuses the nonce of an expired one is dropped, because nodes that used state
-        sync might accept it. The submitting node rejects it or lets it expire.
-        """
+        """Queue a verified record if this node is the leader and it is not yet in the ledger."""
         verified = self._verification.get_verified(raw)
         record = verified.record if verified is not None and verified.signature_valid else None
         queued = (
             record is not None
             and self._raft.role is Role.LEADER
             and self._chain.find(record) is None
-            and not self._chain.reuses_expired_nonce(record)
             and self._queue.add(record.record_id, raw, sender, items=_item_count(record))
         )
         if not queued:

@@ -30,7 +30,6 @@ from ledger.records import Record
 from ledger.types import Height, NodeId
 from node.alarms import Alarm
 from node.replication.replica import ports
-from node.replication.replica.backfill import Backfill
 from node.replication.replica.block_sync import (
     BlockServer,
     BlockSync,
@@ -40,7 +39,6 @@ from node.replication.replica.block_sync import (
 from node.replication.replica.chain import Chain
 from node.replication.replica.cosigning import Cosigner
 from node.replication.replica.effect_queue import EffectQueue
-from node.replication.replica.errors import StateSyncDiverged
 from node.replication.replica.evidence import from_consensus
 from node.replication.replica.execution import Executor, Membership
 from node.replication.replica.mempool import Mempool
@@ -189,10 +187,10 @@ class Replica:
         self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, verify_signature)
         self._effects = EffectQueue(self._cosigner.pending_progress())
         self._mempool, self._proposer, self._executor = self._build_components()
-        self._backfill = self._open_backfill(genesis)
         self._barriers = ReadBarriers(reads_max=settings.consensus.reads_max)
         self._known_leader: NodeId | None = None
         self._leader_position = (0, 0)  # the latest term, and its leader's highest known index
+        self._announced_height = 0
         self._ticks = 0
         self._is_busy = True
         self._is_paused = False
@@ -210,18 +208,6 @@ class Replica:
         ):
             status = ReplicaStatus.OUTDATED
         self._rollback_check = RollbackCheck(node_id, voters=self.chain.tip.voters, status=status)
-
-    def _open_backfill(self, genesis: GenesisFile) -> Backfill:
-        return Backfill(
-            genesis=genesis,
-            node_id=self._node_id,
-            chain=self.chain,
-            buffer=self._buffer,
-            environment=self._environment,
-            nonces=self.nonces,
-            mempool=self._mempool,
-            dirty_pages_max=self._settings.dirty_pages_max,
-        )
 
     def _build_components(self) -> tuple[Mempool, Proposer, Executor]:
         """Build the components that depend on both the chain and Raft."""
@@ -274,9 +260,8 @@ class Replica:
         self._block_sync.tick(leaderless=self._is_paused or self.raft.leader is None)
         self._peer_promises.tick()
         self.nonces.load()
-        self._backfill.tick()
         self._ticks += 1
-        if self._ticks % LEARNERS_SIGN_TICKS == 0 and self._may_sign:
+        if self._ticks % LEARNERS_SIGN_TICKS == 0 and self._is_active:
             self._cosigner.sign_latest()
         if self._ticks % CERTIFICATE_REQUEST_TICKS == 0:
             self._request_missing_certificate()
@@ -322,6 +307,7 @@ class Replica:
                 height = self._cosigner.receive_certificate(
                     sender, message.certificate, self.members
                 )
+                self._announced_height = max(self._announced_height, height)
                 self._membership.on_certificate_announced(sender, height)
                 self._on_certified()
                 self._verify_cosignatures()
@@ -329,13 +315,11 @@ class Replica:
                 self._block_server.serve(sender, message, self._effects.durable)
             case CertifiedBlocks():
                 self._handle_synced_blocks(self._block_sync.receive(sender, message))
-                self._handle_synced_blocks(self._backfill.receive(sender, message))
         self._iterate()
 
     def on_bulk_data(self, sender: NodeId, size_bytes: int) -> None:
         """Note that a part of a large message has arrived. This has no effects."""
         self._block_sync.on_bulk_data(sender, size_bytes)
-        self._backfill.on_bulk_data(sender, size_bytes)
 
     def on_connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
         """Send a newly connected peer what it may have missed.
@@ -481,6 +465,11 @@ class Replica:
         self._iterate()
         return has_new_blocks
 
+    def on_caught_up(self) -> None:
+        """Store that this node has caught up with the ledger for the first time."""
+        self._buffer.put(store_keys.CAUGHT_UP_MARK, b"")
+        self._iterate()
+
     def on_superseded(self) -> None:
         """Stop participating, because the departments have moved to a successor ledger."""
         self._halt(ReplicaStatus.SUPERSEDED, "the departments have moved to a successor ledger")
@@ -533,7 +522,6 @@ class Replica:
             and self.is_idle
             and self._buffer.is_empty
             and self._executor.is_idle
-            and not self._backfill.blocks_missing
             and self._block_server.is_idle
             and self.nonces.is_loaded
         )
@@ -580,13 +568,7 @@ class Replica:
     @property
     def has_more(self) -> bool:
         """True if another iteration would execute more without input. It should run soon."""
-        more = self._executor.has_more or self._backfill.has_more
-        return more and not self.status.is_final
-
-    @property
-    def blocks_behind(self) -> int:
-        """Number of blocks after the tip that block sync has yet to fetch and execute."""
-        return max(0, self._block_sync.target_height - self.chain.tip.height)
+        return self._executor.has_more and not self.status.is_final
 
     @property
     def leader_height(self) -> int | None:
@@ -599,9 +581,9 @@ class Replica:
         return max(height, self.raft.commit_index)
 
     @property
-    def blocks_missing(self) -> int:
-        """Number of blocks still to be backfilled after state sync."""
-        return self._backfill.blocks_missing
+    def known_height(self) -> int:
+        """The ledger's height according to the other nodes. Unverified, so only for display."""
+        return max(self.leader_height or self._announced_height, self._block_sync.certified_height)
 
     @property
     def is_idle(self) -> bool:
@@ -619,8 +601,6 @@ class Replica:
             self._effects.emit_all(self._barriers.refuse_all())
             return
         self._executor.begin_iteration()
-        if self._backfill.blocks_missing:
-            self._run_backfill()
         while True:
             accepts_entries = self._executor.accepts_entries
             ready = self.raft.ready(hand_out=accepts_entries)
@@ -663,7 +643,7 @@ class Replica:
         idle = self._executor.is_idle
         if idle and not self._cosigner.has_missed_blocks:
             return False
-        may_sign = self._may_sign
+        may_sign = self._is_active
         progressed = may_sign and self._cosigner.sign_missed(idle=idle)
         try:
             progressed |= self._executor.execute(sign=may_sign)
@@ -681,23 +661,6 @@ class Replica:
     @property
     def _is_active(self) -> bool:
         return self._rollback_check.status is ReplicaStatus.ACTIVE and not self._is_paused
-
-    @property
-    def _may_sign(self) -> bool:
-        """True if this node is active and has all blocks.
-
-        Until the backfill is complete, it does not know every used nonce.
-        """
-        return self._is_active and not self.chain.snapshot_height
-
-    def _run_backfill(self) -> None:
-        """Backfill one block if this node is otherwise idle, and request more."""
-        executor = self._executor
-        self._backfill.execute(may_execute=lambda: executor.is_idle and executor.has_capacity)
-        if self._rollback_check.is_participating and (
-            request := self._backfill.next_request(self.members)
-        ):
-            self._send(*request)
 
     def _request_blocks(self) -> None:
         """Request the next certified blocks, if this node participates in consensus."""
@@ -884,13 +847,7 @@ class Replica:
         self._rollback_check.on_response(sender, authentic, self.raft, self.chain.tip.voters)
 
     def _halt(self, status: ReplicaStatus, detail: str) -> None:
-        """Stop participating in consensus, permanently unless the software is merely outdated.
-
-        Raises:
-            StateSyncDiverged: The node can instead start over with the same key.
-        """
-        if status is ReplicaStatus.CONTRADICTED and self.chain.snapshot_height:
-            raise StateSyncDiverged(detail)
+        """Stop participating in consensus, permanently unless the software is merely outdated."""
         if self._rollback_check.set_final(status):
             self.raft.step_down()
             self._effects.emit(Alarm(status.value, detail))

@@ -7,7 +7,6 @@ it does.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from node.replication.replica.ports import Batch, StoreReader, Watermark
 
@@ -131,19 +130,3 @@ class WriteBuffer:
             "no such batch is in flight"
         )
         self._in_flight = None
-
-
-class StoreView(Protocol):
-    """The values that a chain reads and writes: a `WriteBuffer`, or a view of one."""
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the latest value at `key`, or None."""
-
-    def put(self, key: bytes, value: bytes) -> None:
-        """Write `value` at `key`."""
-
-    def put_all(self, values: Mapping[bytes, bytes]) -> None:
-        """Write each value at its key."""
-
-    def delete(self, key: bytes) -> None:
-        """Remove `key`."""

@@ -15,6 +15,7 @@ Start with `node`, whose class `Node` is the facade for the rest of the server. 
 - `peer_monitor`: raises alarms about unreachable peers and clock skew.
 - `election_monitor`: logs and counts leader elections.
 - `lag_monitor`: decides whether this node is cut off from the ledger.
+- `catch_up`: whether a new node has caught up, and its progress until then.
 - `prover`: opens a certified snapshot of the store, for building proofs.
 - `metrics`: Prometheus counters and histograms.
 """

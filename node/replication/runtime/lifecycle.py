@@ -6,7 +6,7 @@ Startup:
 
 1. The node opens its peer port and serves the RPC handlers.
 2. The `on_startup` callbacks run.
-3. The background workers start.
+3. The background workers start, most of them once the node has caught up with the ledger.
 
 Shutdown:
 
@@ -17,10 +17,11 @@ Shutdown:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 
-from node.replication.peers.rpc import RpcHandler, hosted_method_name
+from node.errors import SigningUnavailable, describe_unavailable
+from node.replication.peers.rpc import ResponsePart, RpcError, RpcHandler, hosted_method_name
 from node.replication.runtime.node import Node
 from node.system.periodic import Worker, background_tasks
 
@@ -42,7 +43,6 @@ class Lifecycle:
         self.resources = AsyncExitStack()
         self._running = AsyncExitStack()
         self._rpc_handlers: dict[str, RpcHandler] = {}
-        self._out_of_service_handlers: dict[str, RpcHandler] = {}
         self._workers: list[Worker] = []
         self._startup_callbacks: list[Callable[[], None]] = []
         self._shutdown_callbacks: list[Callable[[], Awaitable[None]]] = []
@@ -57,29 +57,58 @@ class Lifecycle:
         """Serve RPC methods, by name, while the node is in service.
 
         Args:
-            department: The department that they serve, or None if they belong to the node.
-            even_out_of_service: The handlers decide themselves what to do in that case.
+            department: The department that they serve, or None if they belong to the node. A
+                department is served only once the node has caught up with the ledger.
+            even_out_of_service: The handlers decide themselves what to do in both cases.
         """
         for method, handler in handlers.items():
             if department is not None and department != self.node.config.node.department:
                 method = hosted_method_name(method, department)
-            served = self._out_of_service_handlers if even_out_of_service else self._rpc_handlers
-            served[method] = handler
+            if not even_out_of_service:
+                handler = self._while_serving(handler, needs_ledger=department is not None)
+            self._rpc_handlers[method] = handler
+
+    def _while_serving(self, handler: RpcHandler, *, needs_ledger: bool) -> RpcHandler:
+        """Wrap an RPC handler so that it aborts as soon as the node goes out of service."""
+        catch_up = self.node.catch_up
+
+        async def guarded(sender: bytes, body: bytes) -> AsyncGenerator[ResponsePart, None]:
+            self._check_serving()
+            if needs_ledger and not await catch_up.wait_during_startup():
+                raise RpcError("not-ready", catch_up.describe_progress())
+            chunks = handler(sender, body)
+            try:
+                async for chunk in chunks:
+                    self._check_serving()
+                    yield chunk
+            except SigningUnavailable as error:
+                raise RpcError(*describe_unavailable(error)) from None
+            finally:
+                if isinstance(chunks, AsyncGenerator):
+                    await chunks.aclose()
+
+        return guarded
+
+    def _check_serving(self) -> None:
+        reason = self.node.out_of_service
+        if reason is not None:
+            raise RpcError("out-of-service", reason)
 
     def add_out_of_service_handler(self, method: str, handler: RpcHandler) -> None:
         """Serve an RPC method even while the node is out of service."""
-        self._out_of_service_handlers[method] = handler
+        self._rpc_handlers[method] = handler
 
-    def add_worker(self, worker: Worker, *, needs_trusted_clock: bool = True) -> None:
+    def add_worker(self, worker: Worker, *, start_immediately: bool = False) -> None:
         """Run a background task until the node shuts down.
 
         Args:
-            needs_trusted_clock: Delay its start while the node is on hold after a clock jump or
-                a long shutdown (`node.replication.runtime.clock_guard`).
+            start_immediately: Do not wait until the node has caught up with the ledger
+                (`runtime.catch_up`) and trusts its clock (`runtime.clock_guard`).
         """
 
         async def run() -> None:
-            if needs_trusted_clock:
+            if not start_immediately:
+                await self.node.wait_until_caught_up()
                 await self.node.clock_guard.wait_until_trusted()
             await worker()
 
@@ -99,9 +128,7 @@ class Lifecycle:
         Raises:
             Unavailable: The peer port is in use.
         """
-        await self.node.start(
-            self._rpc_handlers, out_of_service_handlers=self._out_of_service_handlers
-        )
+        await self.node.start(self._rpc_handlers)
         self._running.push_async_callback(self._finish_pending_work)
         for callback in self._startup_callbacks:
             callback()

@@ -7,7 +7,7 @@ import asyncio
 import random
 import sys
 import time
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from threading import get_ident
@@ -33,20 +33,19 @@ from node.errors import (
     IdentityInvalid,
     LocalizedText,
     NodeError,
-    SigningUnavailable,
-    describe_unavailable,
     join_localized,
 )
 from node.replication.credentials.identity import is_hosted, load_genesis
-from node.replication.peers import Peer, PeerLimits, PeerNetwork, RpcError
+from node.replication.peers import Peer, PeerLimits, PeerNetwork
 from node.replication.peers.frames import OTHER_RPCS_MAX
-from node.replication.peers.rpc import ResponsePart, RpcHandler
+from node.replication.peers.rpc import RpcHandler
 from node.replication.replica import ports
 from node.replication.replica.chain import LedgerClock
 from node.replication.replica.messages import CertifiedBlocks
 from node.replication.replica.ports import Rejected
 from node.replication.replica.replica import Replica
 from node.replication.replica.rollback_guard import ReplicaStatus
+from node.replication.runtime.catch_up import CatchUp
 from node.replication.runtime.clock_guard import ClockGuard
 from node.replication.runtime.driver import ReplicaDriver
 from node.replication.runtime.effects import EffectExecutor
@@ -62,15 +61,12 @@ from node.replication.runtime.transport import ReplicaTransport
 from node.replication.storage import nonce_filter_file
 from node.replication.storage.fsync_monitor import FsyncMonitor
 from node.replication.storage.ledger_view import LedgerView
-from node.replication.storage.leveldb import LedgerStore, open_node_store
+from node.replication.storage.leveldb import open_node_store
 from node.replication.storage.watermark import WatermarkFile
 from node.system.active_alarms import Alarms
 
 SUCCESSOR_GENESIS_METHOD = "successor-genesis"
 """The RPC method that `node.replication.successor_ledger` serves."""
-
-BACKFILL_POLL_INTERVAL_S = 1.0
-"""Seconds between two checks whether backfill has finished."""
 
 THREAD_SWITCH_INTERVAL_S = 0.0005
 """The interpreter's thread switch interval, in seconds.
@@ -128,6 +124,7 @@ class Node:
         tile_roots: Cache of the roots of full Merkle tiles. Thread-safe.
         state_pages: Cache of the unflushed state pages, for proofs. Thread-safe.
         peer_monitor: Reachability and clock skew of the peers.
+        catch_up: The progress while this node is behind the ledger.
         events: Notifications of record outcomes and block heights.
         metrics: Counters and latencies since the start.
         fsyncs: Recent durations of fsynced writes.
@@ -135,11 +132,8 @@ class Node:
         in_maintenance: While true, the node transfers leadership to another voter.
     """
 
-    def __init__(self, config: Config, store: LedgerStore | None = None) -> None:
+    def __init__(self, config: Config) -> None:
         """Load the keys, the genesis and the store.
-
-        Args:
-            store: The node's store, if it is already open.
 
         Raises:
             NodeError: The keys or the store are unusable.
@@ -162,7 +156,7 @@ class Node:
             get_quorum_time_ms=self._get_quorum_time_ms,
         )
         self.clock = self.clock_guard.clock
-        self.store = store or open_node_store(config.path(config.node.data), keys=keys_directory)
+        self.store = open_node_store(config.path(config.node.data), keys=keys_directory)
         self.tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
         self.state_pages = UnflushedPageCache()
         self._watermark = WatermarkFile(keys_directory / "watermark")
@@ -176,12 +170,7 @@ class Node:
             self.store.close()
             self._watermark.close()
             raise
-        if not self.get_department(self.identity.node_id):
-            log.warning(
-                "this node has not been admitted, or has not learned of it yet",
-                node=self.identity.node_id.hex(),
-                remedy="unless the members have voted, ask one of them to propose its enrolment",
-            )
+        self.catch_up = CatchUp(is_completed=self.store.get(store_keys.CAUGHT_UP_MARK) is not None)
         self.ledger_clock = LedgerClock(self.clock, self.replica.chain)
         self.peer_monitor = PeerMonitor(
             self.replica,
@@ -232,17 +221,11 @@ class Node:
 
     # Start and stop.
 
-    async def start(
-        self,
-        handlers: Mapping[str, RpcHandler],
-        *,
-        out_of_service_handlers: Mapping[str, RpcHandler] | None = None,
-    ) -> None:
+    async def start(self, handlers: Mapping[str, RpcHandler]) -> None:
         """Listen on the peer port, connect to the peers and start ticking.
 
         Args:
-            handlers: RPC handlers by method, served while the node is in service.
-            out_of_service_handlers: RPC handlers that are also served when it is out of service.
+            handlers: RPC handlers by method.
 
         Raises:
             Unavailable: The peer port is in use.
@@ -263,10 +246,7 @@ class Node:
             on_unreachable=self.peer_monitor.on_unreachable,
             on_time=self.peer_monitor.on_peer_time,
             now_ms=self.peer_monitor.get_ping_time_ms,
-            handlers={
-                **{name: self._while_serving(handler) for name, handler in handlers.items()},
-                **(out_of_service_handlers or {}),
-            },
+            handlers=handlers,
             limits=PeerLimits(
                 # Exchanges have their own limits, which must be reached first.
                 rpc_in_flight_max=self.config.limits.exchanges_in_flight_max + OTHER_RPCS_MAX,
@@ -305,29 +285,6 @@ class Node:
         self.store.close()
         self._watermark.close()
         log.info("node stopped", height=self.events.height)
-
-    def _while_serving(self, handler: RpcHandler) -> RpcHandler:
-        """Wrap an RPC handler so that it aborts as soon as the node goes out of service."""
-
-        async def guarded(sender: bytes, body: bytes) -> AsyncGenerator[ResponsePart, None]:
-            chunks = handler(sender, body)
-            try:
-                self._check_serving()
-                async for chunk in chunks:
-                    self._check_serving()
-                    yield chunk
-            except SigningUnavailable as error:
-                raise RpcError(*describe_unavailable(error)) from None
-            finally:
-                if isinstance(chunks, AsyncGenerator):
-                    await chunks.aclose()
-
-        return guarded
-
-    def _check_serving(self) -> None:
-        reason = self.out_of_service
-        if reason is not None:
-            raise RpcError("out-of-service", reason)
 
     # Queries.
 
@@ -368,10 +325,14 @@ class Node:
         value = self.store.get(store_keys.TIP_MARK)
         return self.replica.chain.tip if value is None else parse_tip(value)
 
-    async def wait_for_backfill(self) -> None:
-        """Wait until this node has every block. After a state sync, older blocks are missing."""
-        while self.replica.blocks_missing:
-            await asyncio.sleep(BACKFILL_POLL_INTERVAL_S)
+    @property
+    def has_caught_up(self) -> bool:
+        """False while a new or restored node must not rely on its ledger (`runtime.catch_up`)."""
+        return self.catch_up.completed.is_set()
+
+    async def wait_until_caught_up(self) -> None:
+        """Wait until `has_caught_up` is true."""
+        await self.catch_up.completed.wait()
 
     @property
     def messages_dropped(self) -> int:
@@ -415,19 +376,16 @@ class Node:
         """
         if self.lag.has_lost_contact:
             return self._describe_lost_contact()
-        if not self.lag.is_behind:
+        if self.has_caught_up and not self.lag.is_behind:
             return None
-        if not self.lag.blocks_behind:
+        if self.has_caught_up and not self.lag.blocks_behind:
             return LocalizedText("this node has not heard from the ledger's leader recently")
-        return LocalizedText(
-            "this node is catching up with the ledger; blocks missing: at least %(count)s",
-            count=self.lag.blocks_behind,
-        )
+        return self.catch_up.describe_progress()
 
     @property
     def follows_ledger(self) -> bool:
         """True if new certified blocks reach this node, from the leader or from another member."""
-        return self.lag.is_synced_with_peer or self.cut_off_reason is None
+        return self.has_caught_up and (self.lag.is_synced_with_peer or self.cut_off_reason is None)
 
     def _describe_lost_contact(self) -> str:
         network = self.network
@@ -450,6 +408,9 @@ class Node:
         has_contact = self.replica.is_leader or (
             network is not None and leader is not None and network.is_connected(leader)
         )
+        self.catch_up.observe(
+            height=self.replica.durable_height, known_height=self.replica.known_height
+        )
         self.lag.observe(
             height=self.replica.durable_height,
             leader_height=self.replica.leader_height if has_contact else None,
@@ -459,7 +420,7 @@ class Node:
         """Return the latest Unix time that a certified block or a quorum's clocks have reached."""
         time_ms = self.peer_monitor.get_quorum_time_ms()
         chain, height = self.replica.chain, Height(self.events.certified_height)
-        if height > chain.snapshot_height:
+        if height > 0:
             time_ms = max(time_ms, chain.header(height).time_ms)
         return time_ms
 
@@ -553,6 +514,11 @@ class Node:
     def certify_eagerly(self) -> None:
         """Make the node certify each block immediately for a while. Thread-safe."""
         self.failed.get_loop().call_soon_threadsafe(self._driver.certify_eagerly)
+
+    def mark_caught_up(self) -> None:
+        """Start serving from the ledger, now and after every restart."""
+        self._driver.feed(self.replica.on_caught_up)
+        self.catch_up.completed.set()
 
     def mark_superseded(self) -> None:
         """Take the node out of service, because a successor ledger has been verified."""

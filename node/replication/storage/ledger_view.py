@@ -3,10 +3,6 @@
 Routes, handlers and pages read through `LedgerView`, and never see the store's key layout
 (`ledger.store_keys`). All methods block. Nothing is verified again: the node validated each block
 before storing it.
-
-A node that joined by state sync has the whole state, but lacks earlier records, blocks and list
-items until it has backfilled them. The `find_…` methods return None for those, and iterators skip
-them.
 """
 
 from bisect import bisect_left
@@ -160,10 +156,6 @@ class LedgerView:
             for key, value in members.scan()
         }
 
-    def has_document(self, digest: bytes) -> bool:
-        """Return False if the document with this SHA-256 is not backfilled yet."""
-        return self.reader.get(store_keys.document_key(digest)) is not None
-
     def read_description(self, dataset: Dataset | DatasetVersion) -> Description:
         """Return the description that a dataset was published with."""
         return parse_description(store_keys.read_document(self.reader.get, dataset.document))
@@ -298,7 +290,7 @@ class LedgerView:
         return parse_block_header(self.read_leaf(index)).time_ms
 
     def count_leaves_before(self, time_ms: int) -> int:
-        """Return the number of leaves in blocks before a Unix time. Requires all blocks."""
+        """Return the number of leaves in blocks before a Unix time."""
         tip = self.find_tip()
         if tip is None or tip.height == 0:
             return 0
@@ -323,11 +315,7 @@ class LedgerView:
         encoded = self.reader.get(store_keys.TIP_MARK)
         return None if encoded is None else parse_tip(encoded)
 
-    def available_leaves(self) -> range:
-        """Return the leaf indexes that the store has without a gap, up to the latest block.
-
-        The range starts at 0 unless the node is still backfilling.
-        """
-        tip, synced = self.find_tip(), self.reader.get(store_keys.BACKFILL_MARK)
-        start = 0 if synced is None else parse_tip(synced).tree_size
-        return range(start, 0 if tip is None else tip.tree_size)
+    def count_leaves(self) -> int:
+        """Return the size of the Merkle tree after the latest block."""
+        tip = self.find_tip()
+        return 0 if tip is None else tip.tree_size

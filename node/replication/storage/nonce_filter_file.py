@@ -6,8 +6,7 @@ filter (`node.replication.replica.nonce_filter`). The format is:
     file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's encoded tip ‖ filter
 
 A filter that misses a nonce would allow a replay, so the file is valid only if the store still ends
-with the same block. Otherwise, for example after a crash, the node rebuilds the filter. It also
-does so during backfill, which adds nonces without changing the last block.
+with the same block. Otherwise, for example after a crash, the node rebuilds the filter.
 """
 
 import sys
@@ -45,8 +44,6 @@ def save(store: LedgerStore, nonces: NonceFilter) -> None:
     tip, snapshot = store.get(store_keys.TIP_MARK), nonces.snapshot
     if tip is None or snapshot is None or parse_tip(tip).tree_size < LEAVES_MIN:
         return
-    if store.get(store_keys.BACKFILL_MARK) is not None:
-        return
     path, payload = _path(store), _header(tip) + snapshot
     try:
         path.write_bytes(zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES, "big") + payload)
@@ -57,15 +54,8 @@ def save(store: LedgerStore, nonces: NonceFilter) -> None:
 
 
 def load(store: LedgerStore) -> bytearray | None:
-    """Return the saved filter if it matches the store, otherwise None.
-
-    During backfill this deletes the file, which would appear valid again afterwards.
-    """
+    """Return the saved filter if it matches the store, otherwise None."""
     tip = store.get(store_keys.TIP_MARK)
-    if store.get(store_keys.BACKFILL_MARK) is not None:
-        with suppress(OSError):
-            _path(store).unlink()
-        return None
     try:
         content = _path(store).read_bytes()
     except OSError:

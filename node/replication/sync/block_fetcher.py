@@ -127,7 +127,8 @@ class BlockFetcher:
                 content = msgspec.json.encode(members)
                 await in_thread(write_atomically, path, content, mode=0o600)
                 self._saved_members = members
-        await self._anchor_updater.update()
+        if node.has_caught_up and not node.lag.is_behind:
+            await self._anchor_updater.update()
 
     async def run(self) -> None:
         """Periodically poll the fallback addresses for blocks, and update the members file.

@@ -1,7 +1,7 @@
 """A node's trust anchor (`ledger.anchors`): the voter chain in the file `node.voters`.
 
-A joining node gets the file from a member or from a backup, and refuses snapshots that do not
-follow from it. From then on the node updates the file whenever the voters change, so that the node
+A joining node gets the file from a member or from a backup, and is not ready unless its ledger
+follows from it. From then on the node updates the file whenever the voters change, so that the node
 that replaces it one day does not have to trust the founding voters.
 """
 
@@ -18,7 +18,7 @@ from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from node.alarms import Alarm
 from node.config import Config
-from node.errors import ConfigInvalid, Unavailable
+from node.errors import ConfigInvalid, NodeError, Unavailable
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import create_prover
 from node.system.files import unreadable, write_atomically
@@ -60,43 +60,48 @@ class AnchorUpdater:
         self._saved_voters: VoterSets | None = None
         self._last_error = ""
 
-    async def update(self) -> None:
-        """Save a new anchor if the voters have changed and this node has the whole ledger.
+    async def update(self) -> bool:
+        """Return whether the ledger follows from the anchor, and save a newer anchor if needed.
 
-        If the ledger does not follow from the saved anchor, keep that one and activate an alarm.
+        On a mismatch, keep the saved anchor and activate an alarm.
         """
         node = self._node
-        certificate, voters = node.certificate, node.tip().voters
-        if certificate is None or voters == self._saved_voters:
-            return
-        if node.replica.blocks_behind or node.replica.blocks_missing:
-            return
+        certificate = node.certificate
+        if certificate is None:
+            return False
+        if node.tip().voters == self._saved_voters:
+            return True
         try:
-            self._saved_voters = await in_thread(self._save, certificate, voters)
+            await in_thread(self._confirm_and_save, certificate)
         except UnconfirmedProof as error:
             detail = (
                 f"this node's ledger, at height {certificate.height}, is not certified by the "
                 f"voters of its trust anchor ({describe_anchor(error.anchor)}) or their successors"
             )
             node.alarms.activate(Alarm("anchor-mismatch", detail))
-        except (ConfigInvalid, Unavailable) as error:
-            if str(error) != self._last_error:
-                self._last_error = str(error)
-                log.warning("trust anchor not updated", error=str(error), remedy=error.remedy)
+            return False
+        except ConfigInvalid as error:
+            self._log_once(error)
+            return False
         except Unprovable:
-            pass  # the next update tries again
-        else:
-            node.alarms.clear("anchor-mismatch")
+            return False  # the next update tries again
+        except Unavailable as error:  # only saving has failed
+            self._log_once(error)
+        node.alarms.clear("anchor-mismatch")
+        return True
 
-    def _save(self, certificate: Certificate, voters: VoterSets) -> VoterSets | None:
-        """Replace the file unless it has `voters`, and return the voters that it has then."""
+    def _log_once(self, error: NodeError) -> None:
+        if str(error) != self._last_error:
+            self._last_error = str(error)
+            log.warning("trust anchor not updated", error=str(error), remedy=error.remedy)
+
+    def _confirm_and_save(self, certificate: Certificate) -> None:
         node = self._node
         saved = load_anchor(node.config, node.genesis)
-        if saved is not None and saved.voters == voters:
-            return voters
         with closing(node.store.snapshot()) as snapshot:
             chain = create_prover(node, snapshot, certificate).voters()
         trust = TrustRoot(node.genesis, chain, trusted=[] if saved is None else [saved])
         trust.confirm(certificate.checkpoint)
-        write_atomically(node.config.path(node.config.node.voters), chain)
-        return trust.anchor.voters
+        if saved is None or saved.voters != trust.anchor.voters:
+            write_atomically(node.config.path(node.config.node.voters), chain)
+        self._saved_voters = trust.anchor.voters

@@ -163,7 +163,7 @@ class GrantCache:
 
     def _refresh(self, view: LedgerView) -> None:
         """Update the index from the blocks added since the last call."""
-        tree_size = view.available_leaves().stop
+        tree_size = view.count_leaves()
         if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
             self._summaries = {}
             for each in view.grants():

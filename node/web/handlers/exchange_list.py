@@ -145,7 +145,7 @@ def _reached(leaf_index: int) -> _Step:
 
 
 class ExchangeSearch:
-    """The search for one page, in a store that has all blocks. The caller authorizes it.
+    """The search for one page. The caller authorizes it.
 
     Args:
         tree_size: That of the latest certificate. Later records cannot be proved yet.
@@ -165,7 +165,7 @@ class ExchangeSearch:
         self._stats = stats
         self._selected = selected
         self._grant_id = b"" if selected.grant is None else selected.grant.grant_id
-        self._tree_size = min(tree_size, view.available_leaves().stop)
+        self._tree_size = min(tree_size, view.count_leaves())
         end, _ = _reached(self._tree_size)
         self._before = end if before is None else min(before, end)
         self._stop_leaf = self._before // _POSITIONS_PER_LEAF + 1

@@ -1,8 +1,7 @@
 """Lists and searches the ledger's records, for the Ledger page and `concordat ledger`.
 
 The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
-of leaves, and a list continues from the position at which its previous page ended. A node serves
-these requests only once it has all blocks (`node.web.http.availability`).
+of leaves, and a list continues from the position at which its previous page ended.
 """
 
 import re
@@ -102,7 +101,7 @@ def list_records(
 
 def _select_leaves(department: DepartmentContext, view: LedgerView, query: RecordQuery) -> range:
     """Return the leaves of this page and of all following ones."""
-    leaves = view.available_leaves()
+    leaves = range(view.count_leaves())
     if query.height is not None:
         leaves = get_block(department, view, query.height).record_leaves
     if query.cursor is None:
@@ -224,4 +223,6 @@ def _iter_candidates(
         case ProviderEntry(prepared_height=height) if block := view.find_block(height):
             start = block.record_leaves.stop
             return view.iter_records(range(start, start + SCAN_LEAVES_MAX), kinds=kinds)
-    return view.iter_records(view.available_leaves()[-SCAN_LEAVES_MAX:], kinds=kinds, reverse=True)
+    return view.iter_records(
+        range(view.count_leaves())[-SCAN_LEAVES_MAX:], kinds=kinds, reverse=True
+    )

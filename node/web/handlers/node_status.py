@@ -30,7 +30,8 @@ def get_status(department: DepartmentContext) -> NodeStatus:
         leader=None if raft.leader is None else raft.leader.hex(),
         height=node.events.height,
         certified_height=node.events.certified_height,
-        blocks_missing=node.replica.blocks_missing,
+        has_caught_up=node.has_caught_up,
+        blocks_behind=node.catch_up.blocks_behind,
         commit_index=raft.commit_index,
         last_index=raft.last_index,
         peers=[

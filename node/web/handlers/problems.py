@@ -203,11 +203,13 @@ PROBLEMS: dict[str, ErrorCode] = {
         "`concordat-node confirm-time`.",
         status=503,
     ),
-    "blocks-missing": Failure(
-        "This node is new, and is still backfilling the older blocks that this request needs.",
-        "Use another node of the consortium, or retry when `blocks_missing` in GET /v1/status "
-        "reaches 0.",
+    "catching-up": Failure(
+        "This node is new or restored, and has not caught up with the ledger yet. The request had "
+        "no effect.",
+        "Try again later, or use another node. If it makes no progress, its operator can find the "
+        "cause with `concordat-node doctor`.",
         status=503,
+        may_have_run=False,
     ),
     "statistics-not-ready": Failure(
         "This node's usage statistics are not ready yet, or are disabled.",
@@ -324,13 +326,6 @@ def format_error_class(error_class: str, error: ErrorCode) -> str:
     """Return the value of `CLASS_HEADER`: a class, and the flags of `error`."""
     flags = {"transient": error.is_transient, "not-executed": not error.may_have_run}
     return "; ".join([error_class, *(name for name, is_set in flags.items() if is_set)])
-
-
-def blocks_missing(count: int) -> Problem:
-    """Return the problem for a node that has `count` older blocks left to backfill."""
-    return Problem(
-        "blocks-missing", f"{count} older blocks are not backfilled yet", retry_after_ms=10_000
-    )
 
 
 def refusal_problem(error: ExchangeRefused) -> Problem:

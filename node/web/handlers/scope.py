@@ -19,7 +19,6 @@ from ledger.records import Record
 from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.ledger_reads import check_leaf_backfilled
 from node.web.handlers.problems import Problem
 from node.web.tokens import Token
 
@@ -92,7 +91,6 @@ def get_visible_record(
     record = view.find_record(bytes.fromhex(record_id))
     if record is not None and may_see_record(token, department.name, view, record):
         return record
-    check_leaf_backfilled(department, view, 0)
     raise Problem("not-found", f"there is no record {record_id}{_describe_limits(token)}")
 
 

@@ -116,7 +116,7 @@ class LatenessMonitor:
 
     async def run(self) -> None:
         """Call `poll` now and then periodically."""
-        await self._node.wait_for_backfill()
+        await self._node.wait_until_caught_up()
         await run_periodically(self.poll, interval_s=INTERVAL_S)
 
     async def poll(self) -> float | None:

@@ -80,7 +80,7 @@ FSYNC_MS_MAX = 86_400_000
 
 _REPORTED_BY_OTHER_CHECKS = frozenset(
     {"peer-unreachable", "clock-skew", "clock-wrong", "ledger-ahead", "source-incompatible"}
-    | {"clock-unconfirmed", "email-failed", "signing-unavailable"}
+    | {"anchor-mismatch", "clock-unconfirmed", "email-failed", "signing-unavailable"}
     | {status.value for status in ReplicaStatus}
 )
 """Alarm codes that a dedicated check reports."""
@@ -488,6 +488,10 @@ class Health:
         node = self._node
         if outage := node.out_of_service:
             return NotReadyReason(outage, _out_of_service_remedy(node.status))
+        if mismatch := node.alarms.get_details("anchor-mismatch"):
+            return NotReadyReason(mismatch[-1], ALARMS["anchor-mismatch"].remedy)
+        if not node.has_caught_up and node.catch_up.blocks_behind:
+            return NotReadyReason(node.catch_up.describe_progress(), _CUT_OFF_REMEDY)
         if node.identity.node_id not in node.replica.members:
             remedy = LocalizedText(
                 "Ask another member to propose its enrolment with `concordat consortium propose`."

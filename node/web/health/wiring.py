@@ -15,10 +15,10 @@ def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
     """Run the health checks in the background, and serve their results to `doctor`."""
     health = Health(lifecycle.node, issuer_keys)
     lifecycle.add_out_of_service_handler(HEALTH_METHOD, health.serve)
-    lifecycle.add_worker(health.run, needs_trusted_clock=False)
-    lifecycle.add_worker(health.watch_peers, needs_trusted_clock=False)
-    lifecycle.add_worker(health.lateness.run, needs_trusted_clock=False)
-    lifecycle.add_worker(health.source_load.run, needs_trusted_clock=False)
+    lifecycle.add_worker(health.run, start_immediately=True)
+    lifecycle.add_worker(health.watch_peers, start_immediately=True)
+    lifecycle.add_worker(health.lateness.run, start_immediately=True)
+    lifecycle.add_worker(health.source_load.run, start_immediately=True)
     return health
 
 
@@ -30,4 +30,4 @@ async def set_up_key_monitor(lifecycle: Lifecycle, identities: Sequence[Identity
     probe = partial(probe_keys, signers, lifecycle.node.alarms)
     await probe()
     worker = partial(run_periodically, probe, interval_s=PROBE_INTERVAL_S)
-    lifecycle.add_worker(worker, needs_trusted_clock=False)
+    lifecycle.add_worker(worker, start_immediately=True)

@@ -32,7 +32,7 @@ from node.web.handlers.client_address import client_address
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.officials import check_official_headers
 from node.web.handlers.problems import Problem
-from node.web.http.availability import check_backfilled, check_in_service
+from node.web.http.availability import check_caught_up, check_in_service
 from node.web.http.json_limits import check_json
 from node.web.tokens import Token, principal_key
 
@@ -199,8 +199,7 @@ class AdmissionMiddleware:
     async def _admit_to_api(self, scope: Scope, receive: Receive, send: Send) -> None:
         path, headers = scope["path"], Headers(scope=scope)
         check_in_service(self._node, path)
-        if scope["method"] == "GET":
-            check_backfilled(self._node, path)
+        await check_caught_up(self._node, path)
         if path in HEALTH_PATHS:
             scope["state"]["department"] = self._department
             await self._api(scope, receive, send)
@@ -253,7 +252,8 @@ class AdmissionMiddleware:
             try:
                 check_in_service(self._node, scope["path"])
                 scope["state"]["session"] = user
-                check_backfilled(self._node, scope["path"])
+                if user is not None or scope["path"] != "/console":  # otherwise the sign-in form
+                    await check_caught_up(self._node, scope["path"])
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
                 if user is not None:  # the session may have ended while the body was arriving
                     scope["state"]["session"] = console.get_session(cookies)

@@ -1,9 +1,9 @@
-"""Which routes a node serves while it is out of service or still backfilling old blocks."""
+"""Which routes a node serves while it is out of service or has not caught up yet."""
 
 import re
 
 from node.replication.runtime.node import Node
-from node.web.handlers.problems import Problem, blocks_missing
+from node.web.handlers.problems import Problem
 
 ALWAYS_SERVED = (
     "/healthz",
@@ -18,18 +18,8 @@ ALWAYS_SERVED = (
 STATIC_PREFIX = "/console/static/"
 """The console's style sheets and fonts, which its error pages need."""
 
-NEEDS_BACKFILL = re.compile(
-    r"/v1/(records|blocks|ledger|exchanges|filings|reports|openings|subject-accesses)(/.*)?|/tile/.*"
-    r"|/v1/grants/[^/]+/(receipts|history|proof)|/v1/policies/[^/]+/[^/]+"
-    r"|/v1/datasets/[^/]+/[^/]+/description|/catalogue"
-    r"|/verify(/.*)?|/my-data(/.*)?|/console/(?!node|role|sign|static/).+"
-)
-"""Routes and pages that read the whole ledger. During backfill they would miss older records."""
-
-SERVED_DURING_BACKFILL = re.compile(
-    r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/inclusion)?|ledger/consistency)"
-)
-"""Exceptions to `NEEDS_BACKFILL`: applications need them to fetch and verify a recent exchange."""
+NEEDS_NO_LEDGER = re.compile(r"/|/(docs|redoc|ui)(/.*)?|/console/(node|role|sign|static/).*")
+"""Further paths that a node serves before it has caught up: documentation, sign-in and health."""
 
 
 def check_in_service(node: Node, path: str) -> None:
@@ -45,8 +35,9 @@ def check_in_service(node: Node, path: str) -> None:
     raise Problem("clock-unconfirmed", reason, retry_after_ms=10_000)
 
 
-def check_backfilled(node: Node, path: str) -> None:
-    """Raise the Problem `blocks-missing` if this path needs blocks that are not backfilled yet."""
-    missing = node.replica.blocks_missing
-    if missing and NEEDS_BACKFILL.fullmatch(path) and not SERVED_DURING_BACKFILL.fullmatch(path):
-        raise blocks_missing(missing)
+async def check_caught_up(node: Node, path: str) -> None:
+    """Raise the Problem `catching-up` if this path needs the ledger, and the node lacks it."""
+    if node.has_caught_up or path in ALWAYS_SERVED or NEEDS_NO_LEDGER.fullmatch(path):
+        return
+    if not await node.catch_up.wait_during_startup():
+        raise Problem("catching-up", node.catch_up.describe_progress(), retry_after_ms=10_000)

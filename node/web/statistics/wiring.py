@@ -9,5 +9,5 @@ def set_up_statistics(lifecycle: Lifecycle) -> UsageStats | None:
     if not lifecycle.node.config.console.enabled:
         return None
     statistics = UsageStats(lifecycle.node)
-    lifecycle.add_worker(statistics.run, needs_trusted_clock=False)
+    lifecycle.add_worker(statistics.run, start_immediately=True)
     return statistics

@@ -18,13 +18,10 @@ from audit.evidence.format import build_evidence_file
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.format import InvalidProof
-from audit.proofs.trust import TrustRoot, UnconfirmedProof
+from audit.proofs.trust import UnconfirmedProof
 from audit.proofs.verify import check_proof
 from cli.main import main
 from conformance.vectors.anchors import CASES, RETIRED, build_attack
-from ledger.errors import CertificateRefused
-from ledger.signatures import verify
-from node.replication.replica.state_sync import SnapshotSource, verify_offer
 
 EXPECTED = [verdict for _, _, verdict in CASES]
 
@@ -177,17 +174,3 @@ def test_successor_genesis_confirms_only_prefixes_of_old_ledger() -> None:
     check_proof(attack.files["old proof"], genesis, attack.files["chain for old proof"])
     with pytest.raises(InvalidProof, match="not in the ledger's history"):
         check_proof(attack.files["forged proof"], genesis, ledger=attack.current)
-
-
-def test_state_sync_refuses_snapshot_signed_by_former_voters() -> None:
-    attack = build_attack()
-    genesis = attack.old.genesis
-    anchor = TrustRoot(genesis, attack.files["chain"]).anchor
-    genuine, forged = (
-        SnapshotSource(branch).offer(branch, Prover(genesis, branch).certificate)  # type: ignore[arg-type]
-        for branch in (attack.current, attack.forged)
-    )
-    verify_offer(genesis, genuine, verify, anchor)
-    verify_offer(genesis, forged, verify)
-    with pytest.raises(CertificateRefused, match="unconfirmed"):
-        verify_offer(genesis, forged, verify, anchor)

@@ -22,8 +22,6 @@ from node.roles import READER_ROLES
 from node.web.console.views import exchange_list
 from node.web.handlers.exchange_follow_ups import FollowUp, FollowUps
 from node.web.handlers.exchange_list import ExchangeList, ExchangeSearch, ListedExchange
-from node.web.handlers.problems import Problem
-from node.web.http.availability import check_backfilled
 
 pytestmark = pytest.mark.slow
 
@@ -207,12 +205,3 @@ def test_invalid_filters_are_refused(tmp_path: Path) -> None:
             assert (await visit(f"/console/exchanges?grant={'0' * 64}")).status_code == 404
 
     run(tmp_path, scenario)
-
-
-def test_node_that_is_backfilling_lists_nothing() -> None:
-    node = Mock()
-    node.replica.blocks_missing = 3
-    for path in ("/console/exchanges", f"/console/requests/{'0' * 64}"):
-        with pytest.raises(Problem) as raised:
-            check_backfilled(node, path)
-        assert raised.value.kind == "blocks-missing"

@@ -17,7 +17,6 @@ from node.admin.dev import _submit
 from node.roles import READER_ROLES, ROLES
 from node.web.console.views import ledger
 from node.web.handlers import ledger_search
-from node.web.http.availability import NEEDS_BACKFILL, SERVED_DURING_BACKFILL
 
 pytestmark = pytest.mark.slow
 
@@ -170,11 +169,6 @@ def test_scoped_token_sees_nothing_about_other_datasets(tmp_path: Path) -> None:
         assert "Residents" in record["summary"]
 
     run(tmp_path, scenario)
-
-
-def test_pages_are_not_served_with_older_blocks_missing() -> None:
-    for path in ("/v1/records", "/v1/ledger/search", *(page.path for page in ledger.PAGES)):
-        assert NEEDS_BACKFILL.fullmatch(path) and not SERVED_DURING_BACKFILL.fullmatch(path)
 
 
 def test_record_of_a_partial_approval_shows_what_was_approved(tmp_path: Path) -> None:

@@ -1,1 +1,1 @@
-"""Block sync, state sync, the recovery runbook and disaster recovery."""
+"""Block sync, catching up, the recovery runbook and disaster recovery."""

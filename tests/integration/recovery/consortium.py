@@ -124,14 +124,10 @@ class RecoveryConsortium:
                 node.start()
 
     def start(self) -> None:
-        """Start the nodes, and wait until all are ready and have the whole ledger."""
+        """Start the nodes, and wait until all are ready."""
         self.launch()
         for node in self.nodes.values():
             self.cluster.wait_ready(node, WAIT_S)
-        wait_for(
-            lambda: not any(self.get_status(name)["blocks_missing"] for name in self.nodes),
-            "the backfill",
-        )
 
     def stop(self) -> None:
         in_parallel(Department.stop, self.nodes.values())

@@ -288,18 +288,3 @@ def test_lost_openings_are_reported_and_retry_recovers_filing(harness: Restartab
         (spool / "vault").mkdir(parents=True)
     harness.run(check)
     assert len(harness.service.received) == 1
-
-
-def test_write_is_found_while_its_blocks_are_not_backfilled(
-    harness: RestartablePair, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def step(pair: Pair) -> None:
-        await offer_service(pair)
-        await write(pair, "key")
-        with monkeypatch.context() as patch:
-            patch.setattr("node.gateway.exchange.receipt_lookup.find_record", lambda *_: None)
-            assert (await get(pair, "/v1/writes/key")).json()["state"] == "completed"
-            patch.setattr(type(pair.consumer.node.replica), "blocks_missing", 1)
-            assert (await get(pair, "/v1/filings/key")).status_code == 503
-
-    harness.run(step)

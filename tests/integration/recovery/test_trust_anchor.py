@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -14,14 +14,13 @@ from support.node_pair import Pair, pass_proposal
 from audit.proofs.trust import TrustRoot
 from contracts.membership import ChangeVoters
 from ledger.blocks import VoterSets
-from ledger.store_keys import TIP_MARK
 from node.admin.backup import create_backup, restore
 from node.admin.backup_key import BackupKey
 from node.admin.recovery_key import RecoveryKey
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.replication.credentials.identity import load_genesis, load_identity
-from node.replication.sync import block_fetcher, snapshot_transfer
+from node.replication.sync import block_fetcher
 from node.replication.sync.trust_anchor import AnchorUpdater
 
 pytestmark = pytest.mark.slow
@@ -64,47 +63,45 @@ def back_up_and_restore(source: Path, target: Path) -> None:
         restore(file, key, target, rpc_address=None, outside=False)
 
 
-async def accepts_snapshot(joining: Path, pair: Pair) -> bool:
-    config = load_config(joining / "node.toml")
-    with closing(
-        await snapshot_transfer.open_store(config, pair.provider.config.rpc.listen)
-    ) as store:
-        return store.get(TIP_MARK) is not None
+async def becomes_ready(joining: Path) -> bool:
+    """Run a node until it has caught up, or has found that its ledger contradicts its anchor."""
+    async with run_node(load_config(joining / "node.toml")) as new, asyncio.timeout(60):
+        while reason := new.health.not_ready_reason():
+            if "trust anchor" in reason.text:
+                assert "anchor-mismatch" in new.node.alarms.codes
+                assert not new.node.has_caught_up and not new.node.follows_ledger
+                return False
+            await asyncio.sleep(0.05)
+    return True
 
 
 async def join_with_restored_anchor(folder: Path) -> None:
     genuine, forged = folder / "genuine", folder / "forged"
     create_configs(genuine, "health", "housing", "police", "tourism")
     shutil.copytree(genuine, forged)
-    shutil.copytree(genuine / "tourism", folder / "without-anchor")
     await remove_voter(genuine)
     back_up_and_restore(genuine / "housing", folder / "restored")
     for consortium in (genuine, forged):
         shutil.copy(folder / "restored/voters.json", consortium / "tourism")
 
     async with run_voters(genuine) as pair:
-        assert await accepts_snapshot(genuine / "tourism", pair)
+        assert await becomes_ready(genuine / "tourism")
         damaged = genuine / "health/voters.json"
         damaged.write_text("{")
         await write_records(pair.consumer, 1)
-        await AnchorUpdater(pair.provider.node).update()
+        assert not await AnchorUpdater(pair.provider.node).update()
         assert damaged.read_text() == "{", "only the operator can say which voters to trust"
 
     # Copies of the founders' keys certify a ledger in which the voters never changed.
     async with run_voters(forged) as pair:
         await write_records(pair.provider, 12)
-        assert await accepts_snapshot(folder / "without-anchor", pair)
-        assert not await accepts_snapshot(forged / "tourism", pair)
-        async with run_node(load_config(forged / "tourism/node.toml")) as new, asyncio.timeout(60):
-            while "anchor-mismatch" not in new.node.alarms.codes:
-                await asyncio.sleep(0.05)
+        assert not await becomes_ready(forged / "tourism")
+        assert not await becomes_ready(forged / "tourism"), "a restart does not clear it"
     assert read_anchor_voters(forged / "tourism") == read_anchor_voters(genuine / "housing")
 
 
 def test_anchor_from_backup_exposes_ledger_of_former_voters(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot_transfer, "LEAVES_MIN", 5)
-    monkeypatch.setattr(snapshot_transfer, "ATTEMPTS_MAX", 1)
     monkeypatch.setattr(block_fetcher, "POLL_INTERVAL_S", 0.1)
     event_loop.run(join_with_restored_anchor(tmp_path))

@@ -44,7 +44,7 @@ from support.mutations import find_misleading_mutations
 from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
-from node.web.handlers.problems import blocks_missing
+from node.web.handlers import problems
 
 pytestmark = pytest.mark.slow
 
@@ -353,7 +353,7 @@ def test_failure_to_persist_checkpoint_is_reported(node: DevConsortium, tmp_path
 
 
 @pytest.mark.parametrize(
-    ("kind", "remedy"), [("blocks-missing", "another node"), ("another ledger", "current ledger")]
+    ("kind", "remedy"), [("catching-up", "another node"), ("another ledger", "current ledger")]
 )
 def test_client_requests_no_data_if_it_cannot_verify_receipt(
     kind: str, remedy: str, project: Path, monkeypatch: pytest.MonkeyPatch
@@ -368,7 +368,7 @@ def test_client_requests_no_data_if_it_cannot_verify_receipt(
             note = f"concordat/{'0' * 64}\n1\n{'A' * 43}=\nheight 1\n\n"
             headers = {"X-Request-Id": request.headers["X-Request-Id"]}
             return httpx2.Response(200, text=note, headers=headers)
-        return build_problem_response(blocks_missing(7))
+        return build_problem_response(problems.Problem(kind, "block 3 of 10"))
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with (

@@ -37,7 +37,6 @@ BY_DIGEST: dict[bytes, Callable[[bytes], bytes]] = {
 """Kinds whose key is a prefix and 32 bytes."""
 
 BY_BYTES: dict[bytes, Callable[[bytes], bytes]] = {
-    b"h": store_keys.backfill_key,
     b"p": store_keys.state_page_key,
     b"v": store_keys.state_key,
 }

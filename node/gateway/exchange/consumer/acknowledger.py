@@ -97,7 +97,6 @@ class Acknowledger:
         """Submit the acknowledgements that the last stop saved, once this node has caught up."""
         if not self._saved:
             return
-        await self._node.wait_for_backfill()
         while await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
             await asyncio.sleep(RETRY_S)
         await self._submit_unrecorded(self._saved)

@@ -455,13 +455,8 @@ class BulkImporter(ABC):
         With a new journal this scans the whole ledger, sleeping half of the time to limit the load.
 
         Raises:
-            ImportInterrupted: The read barrier timed out, or older blocks are missing.
+            ImportInterrupted: The read barrier timed out.
         """
-        if self._node.store.get(store_keys.BACKFILL_MARK) is not None:
-            raise ImportInterrupted(
-                "this node cannot detect duplicates while it is backfilling older blocks; "
-                "resend the stream later"
-            )
         events = self._node.events
         try:
             async with asyncio.timeout(TIMEOUT_S):

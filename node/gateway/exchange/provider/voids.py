@@ -70,7 +70,7 @@ class VoidRecorder:
         expiry_ms = self._node.ledger_clock.now_ms() + VALID_MS
         # Catch up first: exchanges that were acknowledged during the downtime must not be voided.
         while (
-            self._node.replica.blocks_missing
+            not self._node.has_caught_up
             or await self._node.read_barrier(timeout_s=CATCH_UP_S) is None
         ):
             await self._tasks.sleep(RETRY_S)

@@ -37,8 +37,6 @@ def list_dataset_changes(view: LedgerView, dataset: str, since_ms: int) -> list[
     """Return the changes to "publisher/name" since a Unix time, newest first. Blocks."""
     versions = []
     for version in view.dataset_versions(*dataset.split("/")).latest(VERSIONS_MAX):
-        if not view.has_document(version.document):
-            break
         versions.append(version)
         if version.time_ms < since_ms:
             break

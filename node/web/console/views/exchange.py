@@ -102,7 +102,7 @@ def _build_timeline(
             return ExchangeTimeline(summary)
         exchange_id, grant_id = bytes.fromhex(summary.exchange_id), bytes.fromhex(summary.grant_id)
         budget = ScanBudget(COST_MAX // timeline_count)
-        finder = FollowUpFinder(view, grant_id, view.available_leaves().stop, budget)
+        finder = FollowUpFinder(view, grant_id, view.count_leaves(), budget)
         follow_ups = finder.find(record, [exchange_id])[exchange_id]
         end = follow_ups.void or follow_ups.acknowledgement
         return ExchangeTimeline(

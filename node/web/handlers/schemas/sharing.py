@@ -910,7 +910,8 @@ class NodeStatus(BaseModel):
 
     Attributes:
         checks: Health checks, each with name, state, text and remedy.
-        blocks_missing: Number of older blocks that a new node still has to backfill.
+        has_caught_up: False while a new or restored node refuses requests with `catching-up`.
+        blocks_behind: Blocks that other nodes have reported, and this one lacks.
     """
 
     healthy: bool
@@ -925,7 +926,8 @@ class NodeStatus(BaseModel):
     leader: str | None
     height: int
     certified_height: int
-    blocks_missing: int
+    has_caught_up: bool
+    blocks_behind: int
     commit_index: int
     last_index: int
     peers: list[dict[str, Any]]

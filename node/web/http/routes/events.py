@@ -21,7 +21,7 @@ from starlette.responses import StreamingResponse
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.problems import Problem, blocks_missing
+from node.web.handlers.problems import Problem
 from node.web.handlers.record_descriptions import RecordDescriber
 from node.web.handlers.schemas.sharing import RecordView
 from node.web.handlers.scope import may_see_record
@@ -136,9 +136,6 @@ async def stream_events(
             position = Position(max(1, int(height)), max(0, int(index) + 1))
         except ValueError:
             raise Problem("invalid-request", "Last-Event-ID must be height/index") from None
-    replica = department.node.replica
-    if position.height <= replica.chain.snapshot_height:
-        raise blocks_missing(replica.blocks_missing)
     return StreamingResponse(
         _stream(department, token, request.app.state.event_feed, position, kind),
         media_type="text/event-stream",

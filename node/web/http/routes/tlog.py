@@ -25,7 +25,7 @@ from ledger.types import LeafIndex, TreeSize
 from node.replication.storage.leveldb import tree_node_reader
 from node.replication.storage.raw_pages import read_statements
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
+from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import require_certificate
 from node.web.handlers.schemas.sharing import ConsistencyView, InclusionView
@@ -120,7 +120,6 @@ def get_consistency_proof(
     if new > size:
         raise Problem("not-found", f"{size} leaves are certified, not {new}")
     with open_snapshot(department) as view:
-        check_leaf_backfilled(department, view, old)
         nodes = tree_node_reader(view.reader, TreeSize(new), department.node.tile_roots)
         proof = consistency_proof(nodes, old_size=TreeSize(old), new_size=TreeSize(new))
     hashes = [base64.b64encode(digest).decode("ascii") for digest in proof]
@@ -154,7 +153,6 @@ def get_inclusion_proof(
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
         record = view.find_record(bytes.fromhex(record_id))
-        check_leaf_backfilled(department, view, 0 if record is None else record.leaf_index)
         if record is None or record.leaf_index >= certificate.tree_size:
             raise Problem("not-found", f"there is no certified record {record_id}")
         size = TreeSize(certificate.tree_size)

@@ -338,7 +338,7 @@ def _sync_on_slow_link(
         time.sleep(0.5)
         with suppress(CommandError):  # it is still starting
             status = deployment.get_status(node.name)
-            return status["height"] >= height and not status["blocks_missing"]
+            return status["height"] >= height and status["has_caught_up"]
         return False
 
     def count_received_bytes() -> int:

@@ -7,12 +7,10 @@ import pytest
 from integration.attacks.target_ledger import TargetLedger, force_block
 from support.exchange_ledger import HOUR_MS, ExchangeLedger, number, request_grant
 from support.factories import START_MS
-from support.forged_ledgers import Branch
 from support.ledger_checks import reconcile
 from support.leveldb_ledger import GRANT_TERMS
 
 from audit.analysis.reconciliation import Discrepancy
-from audit.verify.segment_reader import read_leaves
 from audit.verify.verifier import Verifier
 from contracts import exchanges as forms
 from contracts.catalogue import DatasetOffer
@@ -22,7 +20,6 @@ from contracts.limits import Hours, Limits
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
-from ledger.errors import Malformed
 from ledger.types import LeafIndex
 
 
@@ -128,20 +125,6 @@ def test_missing_older_items_cause_no_discrepancy_in_later_record() -> None:
         del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = book.later()
     assert found == []
-
-
-def lose_all_leaves(branch: Branch) -> None:
-    """Mimic a new node that has completed state sync and has no blocks yet."""
-    branch.values[store_keys.BACKFILL_MARK] = branch.values[store_keys.TIP_MARK]
-    for key in [key for key in branch.values if key[:1] == store_keys.LEAF]:
-        del branch.values[key]
-
-
-def test_tables_are_not_built_from_state_synced_ledger() -> None:
-    branch = ExchangeLedger().branch
-    lose_all_leaves(branch)
-    with pytest.raises(Malformed, match="older blocks"):
-        next(read_leaves(branch))
 
 
 @pytest.mark.parametrize(

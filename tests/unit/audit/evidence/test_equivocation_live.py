@@ -61,7 +61,7 @@ def serve_branch(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
         events=SimpleNamespace(height=0, certified_height=0),
         config=SimpleNamespace(http=HttpSection()),
         metrics=Metrics(),
-        replica=SimpleNamespace(blocks_missing=0),
+        has_caught_up=True,
     )
     config = SimpleNamespace(console=SimpleNamespace(enabled=False, root_path=""))
     service = SimpleNamespace(node=node, tokens=tokens, name="health", config=config)

@@ -67,18 +67,12 @@ def test_fork_is_reported_at_first_differing_leaf(
 
 
 def test_ledger_with_missing_leaves_is_not_treated_as_prefix(trunk: Branch) -> None:
-    gap, joined = trunk.copy(), trunk.copy()
+    gap = trunk.copy()
     del gap.values[store_keys.leaf_key(LeafIndex(6))]
-    joined.values[store_keys.BACKFILL_MARK] = joined.values[store_keys.TIP_MARK]
-    for key in [key for key in joined.values if key[:1] == store_keys.LEAF]:
-        del joined.values[key]
-    for lacking, why in ((gap, "leaf 6 is missing"), (joined, "still backfilling older blocks")):
-        with pytest.raises(Malformed, match=why):
-            compare_ledgers(lacking, trunk)
-        with pytest.raises(Malformed, match=why):
-            list(export_ledger(lacking, trunk.genesis))
-    with pytest.raises(Malformed, match="older blocks"):
-        compare_checkpoint(trunk.checkpoint, joined)
+    with pytest.raises(Malformed, match="leaf 6 is missing"):
+        compare_ledgers(gap, trunk)
+    with pytest.raises(Malformed, match="leaf 6 is missing"):
+        list(export_ledger(gap, trunk.genesis))
 
 
 def test_old_checkpoint_is_compared_with_ledger(trunk: Branch) -> None:

@@ -181,15 +181,10 @@ def forge_certificate(store: MemoryStore) -> None:
     )
 
 
-def joined_by_state(store: MemoryStore) -> None:
-    store.values[store_keys.BACKFILL_MARK] = store.values[store_keys.TIP_MARK]
-
-
 CASES: dict[str, tuple[Callable[[MemoryStore], None], set[str]]] = {
     "another genesis": (set_value(store_keys.GENESIS_MARK, b"x"), {"ledger-mismatch"}),
     "no ledger at all": (remove(store_keys.GENESIS_MARK), {"key-missing"}),
     "a file's checksum": (add_damage, {"file-corrupt"}),
-    "older blocks that are still to come": (joined_by_state, {"blocks-missing"}),
     "a leaf's bytes": (set_value(LEAF_1, b"\x93\x01"), {"malformed-leaf"}),
     "a record's signature": (change(LEAF_1), {"bad-signature"}),
     "a missing leaf": (remove(LEAF_1), {"key-missing"}),

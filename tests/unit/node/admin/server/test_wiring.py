@@ -1,8 +1,6 @@
 """`server`: startup errors and readiness problems are reported with a remedy."""
 
 import asyncio
-import os
-import signal
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -14,7 +12,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import event_loop
 from support.in_process_cluster import bootstrap_single_node, write_tls_config
 
-import node.admin.server.main
 from node.admin.server.app import make_app
 from node.admin.server.main import serve
 from node.admin.server.wiring import run_node
@@ -22,8 +19,6 @@ from node.config import Config, load_config
 from node.errors import ConfigInvalid
 from node.replication.credentials.identity import mark_keys_disabled
 from node.replication.peers.tls import create_certificate
-from node.replication.runtime.node import Node
-from node.replication.sync.snapshot_transfer import NO_SOURCE
 from node.web.health import runtime_checks
 
 
@@ -66,25 +61,6 @@ def test_startup_fails_without_temporary_directory(
     with pytest.raises(ConfigInvalid, match="temporary directory") as refused:
         event_loop.run(serve(config))
     assert "PrivateTmp=yes" in refused.value.remedy
-
-
-@pytest.mark.slow
-def test_sigterm_is_handled_during_restart_for_state_sync(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def restart_once(_: Node, *, tried: bool) -> str:
-        if tried:
-            await asyncio.Event().wait()
-        os.kill(os.getpid(), signal.SIGTERM)
-        return NO_SOURCE
-
-    monkeypatch.setattr(node.admin.server.main, "wait_for_snapshot_source", restart_once)
-
-    async def scenario() -> None:
-        async with asyncio.timeout(60):
-            await serve(load_config(bootstrap_single_node(tmp_path) / "node.toml"))
-
-    event_loop.run(scenario())
 
 
 @pytest.mark.parametrize(

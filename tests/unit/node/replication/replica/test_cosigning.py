@@ -18,7 +18,6 @@ BLOCK = Checkpoint(bytes(32), 1, 2, bytes(32))
 def make_cosigner(buffer: Any) -> Cosigner:
     chain: Any = SimpleNamespace(
         byzantine_voters=0,
-        snapshot_height=0,
         voter_change_height=0,
         tip=SimpleNamespace(height=0),
         checkpoint_at=lambda height: None,

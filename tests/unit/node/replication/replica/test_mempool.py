@@ -5,7 +5,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from support.factories import InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset
 
@@ -30,7 +29,7 @@ class MempoolHarness:
     def __init__(self, *, records_max: int) -> None:
         self._out = EffectQueue(DurableProgress(0, 0, None))
         self.sent: list[tuple[NodeId, Any]] = []
-        chain: Any = SimpleNamespace(find=lambda _: None, reuses_expired_nonce=lambda _: False)
+        chain: Any = SimpleNamespace(find=lambda _: None)
         raft: Any = SimpleNamespace(role=Role.LEADER, leader=LEADER)
         limits = QueueLimits(records_max=records_max, bytes_max=10**6, resend_ticks=3)
         self.mempool = Mempool(
@@ -117,46 +116,15 @@ def test_rejected_records_release_capacity() -> None:
     )
 
 
-def test_pending_record_is_rejected_once_its_nonce_is_used() -> None:
-    """The leader drops it silently, because the record that first used the nonce has expired."""
-    harness = MempoolHarness(records_max=4)
-    harness.mempool.submit(parse_record(RAWS[0]), "app")
-    harness.complete_checks(valid=True)
-    chain: Any = harness.mempool._chain
-    chain.tip, chain.reuses_expired_nonce = SimpleNamespace(time_ms=0), lambda _: True
-    for _ in range(4):
-        harness.mempool.tick()
-    assert [getattr(each, "code", "") for each in harness.settled()] == ["replayed"]
-    assert harness.mempool.is_idle
-
-
-@pytest.mark.parametrize("forwarded", [False, True])
-def test_leader_does_not_propose_record_reusing_expired_nonce(
-    tmp_path: Path, forwarded: bool
-) -> None:
-    """A node that joined by state sync may not know that nonce and would accept the record."""
+def test_nonce_of_expired_record_cannot_be_reused(tmp_path: Path) -> None:
     builder = LedgerBuilder(tmp_path / "data")
-    city, chain = builder.consortium, builder.replica.chain
+    city = builder.consortium
     first = dataset(city, "health", "first")
     builder.put(first)
-
-    def blocks_for(nonce: bytes) -> int:
-        """Submit a new record with `nonce`, and return the number of blocks that this adds."""
-        before, now_ms = chain.tip.height, builder.clock.time_ms
-        body = GrantReply(bytes(32), "no such grant", 1)
-        record = city.record("health", "grant.ask", body, created_ms=now_ms, nonce=nonce)
-        if forwarded:
-            builder.replica._mempool.receive(HONEST, [record.to_bytes()])
-            builder.tick()
-        else:
-            outcome = builder.put(record)
-            assert isinstance(outcome, ports.Rejected)
-            assert (outcome.code == "replayed") == (nonce == first.header.nonce)
-        return chain.tip.height - before
-
-    assert blocks_for(first.header.nonce) == 1, "the block refuses it"
-    builder.clock.time_ms = first.header.valid_until_ms
+    now_ms = builder.clock.time_ms = first.header.valid_until_ms
     builder.tick(60)  # the leader steps down after the clock jump and is re-elected
-    assert blocks_for(bytes(16)) == 1
-    assert blocks_for(first.header.nonce) == 0
+    body = GrantReply(bytes(32), "no such grant", 1)
+    record = city.record("health", "grant.ask", body, created_ms=now_ms, nonce=first.header.nonce)
+    outcome = builder.put(record)
+    assert isinstance(outcome, ports.Rejected) and outcome.code == "replayed"
     builder.close()

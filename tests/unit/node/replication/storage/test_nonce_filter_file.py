@@ -8,7 +8,6 @@ from support.leveldb_ledger import LedgerBuilder, dataset
 
 from ledger import store_keys
 from node.replication.replica.nonce_filter import NonceFilter
-from node.replication.replica.ports import Batch, Watermark
 from node.replication.storage import nonce_filter_file
 from node.replication.storage.nonce_filter_file import load, save
 
@@ -90,24 +89,3 @@ def test_filter_is_not_saved_while_loading_or_for_short_ledger(
     assert builder.replica.chain.tip.tree_size < 3
     save(builder.store, nonces)
     assert not builder.folder.with_name("data.nonces").exists()
-
-
-def test_saved_filter_is_invalidated_by_backfill(builder: LedgerBuilder) -> None:
-    """Backfill adds nonces without changing the last block."""
-    commit_record(builder, "first")
-    nonces, store = load_filter(builder), builder.store
-    path = builder.folder.with_name("data.nonces")
-    save(store, nonces)
-    tip = store.get(store_keys.TIP_MARK)
-    assert tip is not None and path.exists()
-    write_marks(builder, {store_keys.BACKFILL_MARK: tip})
-    assert load(store) is None
-    save(store, nonces)
-    write_marks(builder, {}, store_keys.BACKFILL_MARK)
-    assert load(store) is None, "backfill has completed since"
-
-
-def write_marks(builder: LedgerBuilder, puts: dict[bytes, bytes], *deletes: bytes) -> None:
-    number = builder.store.batch_number + 1
-    watermark = Watermark(batch_number=number, term=0, vote=None, signed_height=0)
-    builder.store.write(Batch(number=number, puts=puts, deletes=deletes, watermark=watermark))

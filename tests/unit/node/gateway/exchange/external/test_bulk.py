@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 from support.factories import START_MS
@@ -20,7 +19,6 @@ from ledger.types import Height, LeafIndex
 from node.gateway.exchange.batcher import ACTOR
 from node.gateway.exchange.external.bulk import (
     AcknowledgementImporter,
-    ImportInterrupted,
     ReceiptImporter,
 )
 from node.gateway.exchange.external.bulk_journal import BulkJournal
@@ -122,28 +120,4 @@ def test_receipts_are_found_immediately_and_indexed_once_certified(
             assert item is not None and (item.request, item.response) == (None, None)
         assert bulk.build_acknowledgement(grant, exchange(4)) is None
         assert journal.indexed_line_count(ZERO) == certified
-    journal.close()
-
-
-def test_journal_does_not_skip_blocks_that_are_not_backfilled_yet(
-    tmp_path: Path, author: RecordSigner
-) -> None:
-    ledger, journal = FakeLedger(), BulkJournal(tmp_path / "bulk")
-    ledger.add(author, 2, "sidecar")
-    ledger[store_keys.BACKFILL_MARK] = b"the tip of the snapshot"
-    journal.load()
-
-    async def scenario() -> None:
-        events = Notifier(height=2, certified_height=2)
-        barrier = AsyncMock(return_value=2)
-        node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=barrier)
-        bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
-        with pytest.raises(ImportInterrupted, match="backfilling"):
-            await bulk._update_journal()
-        ledger.add(author, 1, "sidecar")
-        del ledger[store_keys.BACKFILL_MARK]
-        await bulk._update_journal()
-
-    asyncio.run(scenario())
-    assert journal.find_recorded("r", [exchange(1), exchange(2)]) == {exchange(1), exchange(2)}
     journal.close()
