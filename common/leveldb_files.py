@@ -19,7 +19,7 @@ tables and logs), so changes to them have no effect.
 import errno
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -84,8 +84,14 @@ class LiveFiles:
     next_file_number: int = 0
 
 
-def find_corruptions(directory: Path) -> Iterator[Corruption]:
-    """Yield every corruption in the live files of a store."""
+def find_corruptions(
+    directory: Path, on_table: Callable[[int], None] = lambda _: None
+) -> Iterator[Corruption]:
+    """Yield every corruption in the live files of a store.
+
+    Args:
+        on_table: Called with the size in bytes of each table that has been checked.
+    """
     try:
         manifest = manifest_path(directory)
     except OSError as error:
@@ -100,6 +106,7 @@ def find_corruptions(directory: Path) -> Iterator[Corruption]:
         yield from _report_unsafe_file(
             f"{table:06d}.ldb", _find_live_table_corruptions(directory, table, size)
         )
+        on_table(size)
     for path in live_logs(directory, live):
         yield from _report_unsafe_file(path.name, _find_log_corruptions(path))
 

@@ -141,6 +141,7 @@ class BackupInvalid(NodeError):
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"the backup {self.problem}: {detail}")
+        self.detail = detail
 
 
 class BackupTruncated(BackupInvalid):

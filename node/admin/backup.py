@@ -10,53 +10,55 @@
 | `vault/NAME`   | a point-in-time snapshot of the vault's LevelDB                              |
 | `vault/keyring/…` | the keys of the vault's scopes, and their index                           |
 
-A backup is a tar archive followed by a MAC and encrypted with age (`node.admin.backup_key`).
-Nothing in it is parsed before the MAC is verified. It never contains signing keys, so a restored
-node has a new identity. It also omits the ledger, which every member has, and the data in sources,
-which their owners back up.
+A backup is an authenticated archive (`node.admin.archive`). It never contains signing keys, so a
+restored node has a new identity. It also omits the ledger, which has a file of its own
+(`node.admin.ledger_copy`), and the data in sources, which their owners back up.
 
-The node may keep running during a backup. LevelDB tables are immutable, so the snapshot hard-links
-them and copies only the logs. It is verified by opening it, and retried if files were deleted in
-the meantime. The scopes' keys are read afterwards and never staged, so that an interrupted backup
-leaves no copy of them. A key that has disappeared by then belongs to an expired scope, which a
-restored node destroys again (`node.privacy.retention.enforcer`).
+The node may keep running during a backup, which begins with a snapshot of the vault. The scopes'
+keys are read afterwards and never staged, so that an interrupted backup leaves no copy of them. A
+key that has disappeared by then belongs to an expired scope, which a restored node destroys again
+(`node.privacy.retention.enforcer`).
 """
 
-import fcntl
 import json
 import os
-import shutil
 import tarfile
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from io import BytesIO
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import IO, Annotated, BinaryIO, cast
+from typing import IO, Annotated, BinaryIO
 
 import msgspec
 from msgspec import Meta
 
-from common.leveldb_files import delete_unreferenced_tables, read_live_files
 from contracts.consortium import genesis_state
-from ledger.genesis import EnrolmentFile, GenesisFile
+from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
 from ledger.timestamps import LATEST_MS, format_time
 from node.admin.age import MAGIC
+from node.admin.archive import extract_member, iter_members, sum_sizes, write_archive
 from node.admin.backup_key import (
     BACKUP_KEY_FILE,
     AuthenticatedFile,
     BackupKey,
     load_backup_key,
-    seal_stream,
 )
 from node.admin.init import check_host_port, check_names, enrol
+from node.admin.ledger_copy import NOT_REQUESTED, SUFFIX, CopyDirectory, CopyOutcome, install_copy
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import (
     admission_proposal,
     find_department_and_address,
     update_rpc_address,
+)
+from node.admin.store_snapshot import (
+    ATTEMPTS_MAX,
+    is_leveldb_file,
+    locked_staging_directory,
+    remove_path,
+    take_snapshot,
 )
 from node.config import Config, load_config
 from node.errors import (
@@ -66,7 +68,6 @@ from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
     SigningUnavailable,
-    StoreInUse,
     Unavailable,
 )
 from node.gateway.exchange.vault import Vault, check_vault_exists
@@ -88,7 +89,6 @@ from node.replication.runtime.clock_guard import read_guarded_time_ms
 from node.replication.storage.erasable_table import copy_buckets, is_bucket
 from node.replication.storage.leveldb import LedgerStore
 from node.replication.storage.scoped_store import KEYRING_DIRECTORY
-from node.replication.storage.torn_write import truncate_torn_writes
 from node.replication.sync.block_fetcher import MEMBERS_FILE
 from node.system.files import (
     ENVIRONMENT_PREFIX,
@@ -108,12 +108,6 @@ VERSION = 5
 
 FILES_BYTES_MAX = 16 * 1024 * 1024
 """Maximum total size of the configuration files. The vault's size is not limited."""
-
-TAR_HEADER_BYTES_MAX = 32 * 1024
-"""Maximum bytes read to parse one member's tar headers, including `tarfile`'s read-ahead."""
-
-ATTEMPTS_MAX = 10
-"""Maximum attempts to get a consistent copy of files that are being modified."""
 
 _VAULT_PREFIX = "vault/"
 _FIXED_MEMBERS = ("backup.json", "secret.key")
@@ -172,7 +166,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     load_genesis(config.path(config.node.genesis))
     spool = config.path(config.node.spool)
     check_vault_exists(spool / "vault", keys=keys)
-    with _locked_staging_directory(spool) as directory:
+    with locked_staging_directory(spool / "backup") as directory:
         files = _read_config_files(config_path)
         for _ in range(ATTEMPTS_MAX):
             vault = _snapshot_vault(
@@ -193,7 +187,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
             config=config.file.resolve().name,
             files=files,
             secret=read_key_file(keys / "secret.key"),
-            vault_bytes=sum(path.stat().st_size for path in vault),
+            vault_bytes=sum_sizes(vault),
             token=find_pkcs11_token(keys),
         )
         remove_temporary_files(target)
@@ -206,6 +200,8 @@ def create_backup(config_path: Path, target: Path) -> Backup:
 
 def _check_target(target: Path) -> None:
     """Refuse to overwrite a file that is not a backup."""
+    if target.suffix == SUFFIX:
+        raise ConfigInvalid(f"{SUFFIX} is for ledger copies", remedy="Choose another file name.")
     try:
         with target.open("rb") as file:
             magic = file.read(len(MAGIC))
@@ -237,28 +233,15 @@ def _write_archive(
     }
     for name, content in backup.files.items():
         members[f"outside{name}" if name.startswith("/") else f"files/{name}"] = content
-    with (
-        seal_stream(file, key) as stream,
-        tarfile.open(fileobj=stream, mode="w|") as archive,
-    ):
-        for name, content in chain(members.items(), keyring_files):
-            archive.addfile(_tar_header(name, len(content), backup), BytesIO(content))
-        for path in vault:
-            with path.open("rb") as table:
-                size = os.fstat(table.fileno()).st_size
-                archive.addfile(_tar_header(_VAULT_PREFIX + path.name, size, backup), table)
+    contents = chain(members.items(), keyring_files)
+    paths = {_VAULT_PREFIX + path.name: path for path in vault}
+    write_archive(file, key, contents, paths, created_ms=backup.created_ms)
 
 
 def _iter_keyring_files(vault: Path) -> Iterator[tuple[str, bytes]]:
     """Yield the archive name and the content of each file of the vault's keyring."""
     for name, content in copy_buckets(vault / KEYRING_DIRECTORY):
         yield f"{_VAULT_PREFIX}{KEYRING_DIRECTORY}/{name}", content
-
-
-def _tar_header(name: str, size: int, backup: Backup) -> tarfile.TarInfo:
-    member = tarfile.TarInfo(name)
-    member.size, member.mode, member.mtime = size, 0o600, backup.created_ms // 1000
-    return member
 
 
 def _read_config_files(config_path: Path) -> dict[str, bytes]:
@@ -312,36 +295,6 @@ def _read_file(path: Path) -> bytes:
         raise unavailable(error, path) from None
 
 
-@contextmanager
-def _locked_staging_directory(spool: Path) -> Iterator[Path]:
-    """Take the backup lock and yield an empty directory for the vault snapshot.
-
-    The directory is inside the spool, because hard links cannot cross file systems.
-
-    Raises:
-        StoreInUse: Another backup holds the lock.
-        Unavailable: An I/O error occurred.
-    """
-    directory = spool / "backup"
-    try:
-        make_private_directory(directory)
-        lock = os.open(directory, os.O_RDONLY)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for leftover in directory.iterdir():  # from a backup that was killed
-                _remove(leftover)
-            with TemporaryDirectory(dir=directory) as copy:
-                yield Path(copy)
-        finally:
-            os.close(lock)
-    except BlockingIOError:
-        raise StoreInUse(
-            "another backup of this node is in progress", remedy="Wait for it to finish."
-        ) from None
-    except OSError as error:
-        raise unavailable(error, directory) from None
-
-
 def _snapshot_vault(vault: Path, directory: Path, identity: Identity, now_ms: int) -> list[Path]:
     """Take a snapshot of the vault, verify it, and return its files.
 
@@ -351,58 +304,8 @@ def _snapshot_vault(vault: Path, directory: Path, identity: Identity, now_ms: in
     if not vault.is_dir() or not any(vault.iterdir()):
         return []
     copy = directory / "vault"
-    for remaining in reversed(range(ATTEMPTS_MAX)):
-        shutil.rmtree(copy, ignore_errors=True)
-        copy.mkdir()
-        try:
-            _copy_files(vault, copy)
-            truncate_torn_writes(copy)  # a write may have been in progress
-            _verify_vault(copy, identity, now_ms, is_copy=True)
-        except (FileNotFoundError, StoreCorrupt):
-            if not remaining:
-                raise
-            continue
-        break
-    return [path for path in sorted(copy.iterdir()) if _is_leveldb_file(path)]
-
-
-def _is_leveldb_file(path: Path) -> bool:
-    return path.suffix in (".ldb", ".sst", ".log") or path.name.startswith(("CURRENT", "MANIFEST-"))
-
-
-def _copy_files(vault: Path, copy: Path) -> None:
-    """Copy the files of a LevelDB that may be open.
-
-    Tables are linked both before and after the manifest is copied, so that all those it lists are
-    included. The logs are copied after the manifest.
-
-    Raises:
-        FileNotFoundError: LevelDB deleted a required file in the meantime.
-    """
-    current = (vault / "CURRENT").read_bytes()
-    _link_tables(vault, copy)
-    manifest = current.decode("ascii").strip()
-    shutil.copyfile(vault / manifest, copy / manifest)
-    (copy / "CURRENT").write_bytes(current)
-    for log in sorted(vault.glob("*.log")):
-        shutil.copyfile(log, copy / log.name)
-    _link_tables(vault, copy)
-    delete_unreferenced_tables(copy)
-    oldest_log_number = read_live_files(copy).log_number
-    if oldest_log_number and not (copy / f"{oldest_log_number:06d}.log").exists():
-        raise FileNotFoundError(f"{vault}: a log file was deleted during the copy")
-
-
-def _link_tables(vault: Path, copy: Path) -> None:
-    for path in vault.iterdir():
-        linked = copy / path.name
-        if path.suffix in (".ldb", ".sst") and not linked.exists():
-            try:
-                linked.hardlink_to(path)
-            except FileNotFoundError:
-                continue  # if the table is needed, opening the copy will fail
-            except OSError:  # the file system does not support hard links
-                shutil.copyfile(path, linked)
+    take_snapshot(vault, copy, lambda path: _verify_vault(path, identity, now_ms, is_copy=True))
+    return [path for path in sorted(copy.iterdir()) if is_leveldb_file(path)]
 
 
 def _verify_vault(vault: Path, identity: Identity, now_ms: int, *, is_copy: bool = False) -> None:
@@ -434,6 +337,12 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
         BackupInvalid: It is forged, truncated, damaged, of another version or for another key.
     """
     return _parse_backup(AuthenticatedFile(file, key))
+
+
+def read_ledger_id(backup: Backup) -> bytes | None:
+    """Return the id of a backup's ledger, or None if it has no genesis at the configured path."""
+    name = os.path.normpath(_load_backup_config(backup, Path()).node.genesis)
+    return parse_genesis_file(backup.files[name]).ledger_id if name in backup.files else None
 
 
 def _parse_backup(file: AuthenticatedFile) -> Backup:
@@ -494,63 +403,29 @@ def _parse_manifest(content: bytes) -> _Manifest:
         raise BackupDamaged(_NOT_A_BACKUP) from None
 
 
-class _LimitedReader:
-    """Limits how much `tarfile` reads, because it loads extended headers of any size into memory.
-
-    Attributes:
-        remaining_bytes: How much more may be read. The caller resets it for each member.
-    """
-
-    def __init__(self, stream: IO[bytes]) -> None:
-        self._stream = stream
-        self.remaining_bytes = TAR_HEADER_BYTES_MAX
-
-    def read(self, size: int) -> bytes:
-        self.remaining_bytes -= size
-        if self.remaining_bytes < 0:
-            raise BackupDamaged(_NOT_A_BACKUP)
-        return self._stream.read(size)
-
-
 def _iter_members(file: AuthenticatedFile) -> Generator[tuple[str, IO[bytes]], None, None]:
     """Yield the name and content of each archive member."""
     files_bytes = 0
-    try:
-        with ExitStack() as stack:
-            reader = _LimitedReader(stack.enter_context(file.open()))
-            archive = stack.enter_context(
-                tarfile.open(fileobj=cast("IO[bytes]", reader), mode="r|")
-            )
-            for member in archive:
-                reader.remaining_bytes = member.size + TAR_HEADER_BYTES_MAX
-                content = archive.extractfile(member) if _is_expected_member(member) else None
-                if content is None:
-                    raise BackupDamaged(f"unexpected archive member {member.name[:100]!a}")
-                if not member.name.startswith(_VAULT_PREFIX):
-                    files_bytes += member.size + tarfile.BLOCKSIZE
-                    if files_bytes > FILES_BYTES_MAX + _OVERHEAD_BYTES_MAX:
-                        raise BackupDamaged("its files exceed the size limit")
-                yield member.name, content
-    except tarfile.TarError:
-        raise BackupDamaged(_NOT_A_BACKUP) from None
+    with closing(iter_members(file, _is_expected_member)) as members:
+        for member, content in members:
+            if not member.name.startswith(_VAULT_PREFIX):
+                files_bytes += member.size + tarfile.BLOCKSIZE
+                if files_bytes > FILES_BYTES_MAX + _OVERHEAD_BYTES_MAX:
+                    raise BackupDamaged("its files exceed the size limit")
+            yield member.name, content
 
 
-def _is_expected_member(member: tarfile.TarInfo) -> bool:
-    """Return whether `_write_archive` could have written this member.
-
-    Sparse members are rejected, so a restored backup is never larger than its file.
-    """
-    if not member.isreg() or member.issparse():
-        return False
-    directory, _, name = member.name.partition("/")
+def _is_expected_member(member: str) -> bool:
+    """Return whether `_write_archive` could have written a member of this name."""
+    directory, _, name = member.partition("/")
     if directory == "vault":
         if name == f"{KEYRING_DIRECTORY}/{Path(name).name}":
             return is_bucket(Path(name))
-        return "/" not in name and _is_leveldb_file(Path(name))
+        return "/" not in name and is_leveldb_file(Path(name))
     if directory in ("files", "outside"):
         is_normalized = os.path.normpath(name) == name and "\0" not in name
         return is_normalized and name.partition("/")[0] not in ("", ".", "..")
-    return member.name in _FIXED_MEMBERS
+    return member in _FIXED_MEMBERS
 
 
 # Restoring.
@@ -564,12 +439,14 @@ class RestoreResult:
         config: The restored node's configuration.
         enrolment: None for a hosted department.
         proposal: What another member has to propose to admit the node (see `admission_proposal`).
+        ledger_copy: The copy that was installed, or why there is none.
     """
 
     backup: Backup
     config: Config
     enrolment: EnrolmentFile | None
     proposal: str
+    ledger_copy: CopyOutcome
 
 
 def restore(
@@ -580,6 +457,7 @@ def restore(
     rpc_address: str | None,
     outside: bool,
     pkcs11: str | None = None,
+    copies: CopyDirectory | None = None,
 ) -> RestoreResult:
     """Restore a backup into `directory` as a new node, with new signing keys and an enrolment.
 
@@ -591,6 +469,7 @@ def restore(
         outside: Also restore missing files that belong outside `directory`. Those that exist are
             always left as they are.
         pkcs11: Where to generate the new keys, as for `require_token_choice`.
+        copies: Where to find the ledger copy. Without a usable one, the node replays the ledger.
 
     Raises:
         BackupInvalid: See `read_backup`.
@@ -633,8 +512,9 @@ def restore(
         if rpc_address is not None or not is_hosted(config):
             enrolment, text = _enrol_restored_node(config, identity, backup, genesis, rpc_address)
             TrustedTimeFile(keys).write(system_time_ms())
+        outcome = NOT_REQUESTED if copies is None else install_copy(copies, key, config)
         write_atomically(config.file, text, mode=0o600)
-    return RestoreResult(backup, config, enrolment, proposal)
+    return RestoreResult(backup, config, enrolment, proposal, outcome)
 
 
 def _create_restored_identity(keys: Path, backup: Backup, token: Pkcs11Uri | None) -> Identity:
@@ -732,7 +612,7 @@ def _creating_paths(paths: Iterable[Path]) -> Iterator[None]:
     """Remove `paths` and their new parent directories if the block that creates them fails."""
     with ExitStack() as undo:
         for path in {_topmost_missing(path) for path in paths}:
-            undo.callback(_remove, path)
+            undo.callback(remove_path, path)
         yield
         undo.pop_all()
 
@@ -776,16 +656,6 @@ def _extract_vault(file: AuthenticatedFile, spool: Path) -> None:
         with closing(_iter_members(file)) as members:
             for name, stream in members:
                 if name.startswith(_VAULT_PREFIX):
-                    make_directory((spool / name).parent)
-                    with atomic_writer(spool / name, mode=0o600) as target:
-                        shutil.copyfileobj(stream, target)
+                    extract_member(stream, spool / name)
     except OSError as error:
         raise unavailable(error, directory) from None
-
-
-def _remove(path: Path) -> None:
-    if path.is_dir():
-        shutil.rmtree(path, ignore_errors=True)
-    else:
-        with suppress(FileNotFoundError, NotADirectoryError):
-            path.unlink()

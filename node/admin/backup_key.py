@@ -8,16 +8,17 @@ key alone verifies a backup, and the node cannot decrypt one.
 
 import hmac
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from hashlib import sha256
-from io import BytesIO
+from io import SEEK_END, BytesIO
 from pathlib import Path
 from typing import IO, cast
 
 from pyrage import RecipientError, x25519
 
 from node.admin.age import decrypt_stream, encrypt_stream
+from node.admin.progress import Progress
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
 from node.errors import BackupForged, IdentityInvalid
@@ -56,17 +57,23 @@ class BackupKey:
         write_atomically(keys / BACKUP_KEY_FILE, content.encode(), mode=0o600)
 
 
+def find_backup_key(config: Config) -> Path:
+    """Return the path of a node's backup key. A hosted department that has none uses its host's."""
+    path = config.path(config.node.keys) / BACKUP_KEY_FILE
+    if config.node.host_backup_key and not path.exists():
+        return config.path(config.node.host_backup_key)
+    return path
+
+
 def load_backup_key(config: Config) -> BackupKey:
-    """Load a node's backup key. A hosted department that has none uses its host's.
+    """Load a node's backup key.
 
     Raises:
         IdentityInvalid: The file is missing or malformed, or other users have access to it.
         Unavailable: It cannot be read.
     """
-    path = config.path(config.node.keys) / BACKUP_KEY_FILE
+    path = find_backup_key(config)
     try:
-        if config.node.host_backup_key and not path.exists():
-            path = config.path(config.node.host_backup_key)
         check_private(path, IdentityInvalid)
         recipient, mac_key = path.read_text(encoding="ascii").split()
         key = BackupKey(x25519.Recipient.from_str(recipient), bytes.fromhex(mac_key))
@@ -128,9 +135,12 @@ class AuthenticatedFile:
         self._file, self._key = file, key
         self._digests: list[bytes] = []
         mac, tail = hmac.new(BackupKey.derive(key).mac_key, digestmod=sha256), b""
-        with decrypt_stream(file, key.identity) as stream:
+        self._size_bytes = file.seek(0, SEEK_END)
+        progress = Progress("verifying", self._size_bytes)
+        with closing(progress), decrypt_stream(file, key.identity) as stream:
             while block := stream.read(_BLOCK_BYTES):
                 self._digests.append(sha256(block).digest())
+                progress.advance(len(block))
                 unread = tail + block
                 mac.update(unread[:-MAC_BYTES])
                 tail = unread[-MAC_BYTES:]
@@ -144,13 +154,15 @@ class AuthenticatedFile:
         Raises:
             BackupInvalid: The file has changed since it was verified.
         """
-        with decrypt_stream(self._file, self._key.identity) as stream:
-            yield cast("IO[bytes]", _DigestCheckingReader(stream, iter(self._digests)))
+        progress = Progress("reading", self._size_bytes)
+        with closing(progress), decrypt_stream(self._file, self._key.identity) as stream:
+            yield cast("IO[bytes]", _DigestCheckingReader(stream, iter(self._digests), progress))
 
 
 class _DigestCheckingReader:
-    def __init__(self, stream: IO[bytes], digests: Iterator[bytes]) -> None:
+    def __init__(self, stream: IO[bytes], digests: Iterator[bytes], progress: Progress) -> None:
         self._stream, self._digests = stream, digests
+        self._progress = progress
         self._block = BytesIO()
 
     def read(self, size: int) -> bytes:
@@ -159,6 +171,7 @@ class _DigestCheckingReader:
             block = self._stream.read(_BLOCK_BYTES)
             if sha256(block).digest() != expected:
                 raise BackupForged("the file changed while it was being read")
+            self._progress.advance(len(block))
             self._block = BytesIO(block)
             data += self._block.read(size - len(data))
         return data

@@ -1,9 +1,10 @@
-"""Replaces a node whose key is disabled or lost: new keys, an empty store and an enrolment.
+"""Replaces a node whose key is disabled or lost: new keys, a new store and an enrolment.
 
 The old keys are marked as disabled and moved aside together with the old store, which is evidence.
-Nothing is deleted. Only the backup key and the node's secret, which decrypts the vault, are carried
-over; if the secret is lost, the vault is moved aside too. The enrolment contains a new record key.
-The old one remains valid until the department revokes it.
+The new store is a copy of the old one if that is sound (`node.admin.ledger_copy`). Of the keys,
+only the backup key and the node's secret, which decrypts the vault, are carried over; if the secret
+is lost, the vault is moved aside too. The enrolment contains a new record key. The old one remains
+valid until the department revokes it.
 """
 
 import json
@@ -26,8 +27,17 @@ from ledger.genesis import (
 )
 from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.init import check_host_port, enrol
+from node.admin.ledger_copy import (
+    NOT_REQUESTED,
+    CopyOutcome,
+    get_indexes_path,
+    get_staging_path,
+    install_staged,
+    stage_own_store,
+)
 from node.admin.recovery_key import RecoveryKey
-from node.config import Config
+from node.admin.store_snapshot import remove_path
+from node.config import Config, load_hosted_config
 from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
@@ -67,12 +77,14 @@ class Replacement:
     Attributes:
         proposal: What another member has to propose to admit the node (see `admission_proposal`).
         set_aside: The directories that now contain the old node's files.
+        ledger_copy: The copy of the old store that was installed, or why there is none.
     """
 
     proposal: str
     enrolment: EnrolmentFile
     enrolment_path: Path
     set_aside: tuple[Path, ...]
+    ledger_copy: CopyOutcome
 
 
 def replace_identity(
@@ -82,6 +94,7 @@ def replace_identity(
     force: bool = False,
     recovery: RecoveryKey | None = None,
     pkcs11: str | None = None,
+    replay: bool = False,
 ) -> Replacement:
     """Give the node a new identity, and permanently disable the old one.
 
@@ -94,6 +107,7 @@ def replace_identity(
         recovery: The department's new recovery key, or None to keep the current one. It also
             replaces the backup key.
         pkcs11: Where to generate the new keys, as for `require_token_choice`.
+        replay: Trust neither the old store nor the usage indexes, as after a break-in.
 
     Raises:
         KeysLost: The keys are lost, and `force` is not set.
@@ -124,14 +138,9 @@ def replace_identity(
     )
     if recovery is not None:
         BackupKey.derive(recovery).save(_new_keys_path(keys))
-    suffix = (
-        f"before-{identity.node_id.hex()[:16]}" if node_id is None else _disabled_suffix(node_id)
-    )
-    set_aside = move_aside(data, suffix)
-    if not (_new_keys_path(keys) / MARKER_FILE).exists():
-        set_aside += move_aside(vault, suffix)
-    if keys.exists():
-        mark_keys_disabled(keys, status="rolled-back", detail="this identity was replaced")
+    suffix = _get_suffix(node_id, identity)
+    outcome = _stage_store(config, suffix, replay=replay)
+    set_aside = _disable_old_node(keys, data, vault, suffix)
     enrolment = enrol(
         identity,
         ledger_id=genesis.ledger_id,
@@ -147,7 +156,29 @@ def replace_identity(
     write_atomically(path, enrolment.to_json())
     set_aside += move_aside(keys, suffix)
     _new_keys_path(keys).rename(keys)
-    return Replacement(proposal, enrolment, path, set_aside)
+    install_staged(data)
+    return Replacement(proposal, enrolment, path, set_aside, outcome)
+
+
+def _stage_store(config: Config, suffix: str, *, replay: bool) -> CopyOutcome:
+    data = config.path(config.node.data)
+    remove_path(get_staging_path(data))
+    if not replay:
+        aside = data.with_name(f"{data.name}.{suffix}")  # by an earlier attempt
+        return stage_own_store(config, aside if aside.exists() else data)
+    hosted = [load_hosted_config(config, name) for name in config.hosted_departments]
+    for each in (config, *hosted):
+        remove_path(get_indexes_path(each))  # if they were set aside, they would never expire
+    return NOT_REQUESTED
+
+
+def _disable_old_node(keys: Path, data: Path, vault: Path, suffix: str) -> tuple[Path, ...]:
+    set_aside = move_aside(data, suffix)
+    if not (_new_keys_path(keys) / MARKER_FILE).exists():
+        set_aside += move_aside(vault, suffix)
+    if keys.exists():
+        mark_keys_disabled(keys, status="rolled-back", detail="this identity was replaced")
+    return set_aside
 
 
 def _proposal_from_store(config: Config, genesis: GenesisFile, node_id: bytes | None) -> str:
@@ -225,8 +256,10 @@ def _new_keys_path(keys: Path) -> Path:
     return keys.with_name(keys.name + ".new")
 
 
-def _disabled_suffix(node_id: bytes) -> str:
-    return f"disabled-{node_id.hex()[:16]}"
+def _get_suffix(old_node_id: bytes | None, new: Identity) -> str:
+    if old_node_id is None:
+        return f"before-{new.node_id.hex()[:16]}"
+    return f"disabled-{old_node_id.hex()[:16]}"
 
 
 def find_department_and_address(

@@ -1,16 +1,24 @@
 """`backup`, `backup-key`, `restore` and `restore-vault`: create and restore backups."""
 
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from common.click_types import ExistingFile
+from contracts.calendars import DAY_MS
 from node.admin.backup_key import BackupKey
-from node.admin.commands.options import config_option, handle_errors, pkcs11_option
+from node.admin.commands.options import (
+    config_option,
+    handle_errors,
+    ledger_copy_option,
+    pkcs11_option,
+)
 from node.admin.commands.prompts import (
     print_admission_steps,
     print_key_storage,
+    print_ledger_copy,
     print_revocation_steps,
     read_recovery_key,
 )
@@ -27,37 +35,70 @@ if TYPE_CHECKING:
 @config_option
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--verify", is_flag=True, help="Verify an existing FILE with the recovery key.")
+@ledger_copy_option("Where the ledger copy is kept. Default: FILE's directory.")
+@click.option("--no-ledger-copy", is_flag=True, help="Write or verify only FILE.")
+@click.option(
+    "--ledger-copy-max-age",
+    "max_age_days",
+    type=click.FloatRange(min=0),
+    default=7,
+    show_default=True,
+    metavar="DAYS",
+    help="The age at which the ledger copy is refreshed. 0 refreshes it now.",
+)
 @handle_errors
-def backup(config_path: Path, file: Path, verify: bool) -> None:
-    """Write an encrypted backup to FILE.
+def backup(
+    config_path: Path,
+    file: Path,
+    verify: bool,
+    copy_directory: Path | None,
+    no_ledger_copy: bool,
+    max_age_days: float,
+) -> None:
+    """Write an encrypted backup to FILE, and keep a ledger copy.
 
-    It is encrypted for the recovery key, and authenticated. It contains the configuration, tokens,
-    source credentials, the vault and the vault's secret. It contains neither signing keys nor the
-    ledger, which every member has. The node may keep running. An existing backup is replaced
-    atomically. The node's user must be able to write to FILE's directory, even if root runs this.
+    FILE contains the configuration, tokens, source credentials, the vault and the vault's secret,
+    but no signing keys. DEPARTMENT.ledger-copy, beside it, contains the ledger and the department's
+    usage indexes, which make a restore fast. If only the copy fails, the exit status is 1, but FILE
+    is complete.
+
+    Both are encrypted for the recovery key, authenticated, and replaced atomically. The node may
+    keep running. The node's user must be able to write to their directories, even if root runs
+    this.
 
     \b
     concordat-node backup /var/backups/concordat/housing.backup
     concordat-node backup --verify /var/backups/concordat/housing.backup
     """
-    from node.admin.backup import create_backup, read_backup
+    from node.admin.backup import create_backup, read_backup, read_ledger_id
+    from node.admin.ledger_copy import refresh_copy, verify_copy
 
+    copy_directory = copy_directory or file.parent
     if verify:
         key = read_recovery_key()
         with file.open("rb") as stream:
             contents = read_backup(stream, key)
-    else:
-        config_path, file = become_owner(config_path, file)
-        check_can_create(file)
-        contents = create_backup(config_path, file)
+        _print_backup(file, contents)
+        click.echo("verified:    the backup is authentic and readable")
+        if not no_ledger_copy:
+            ledger_id = read_ledger_id(contents)
+            print_ledger_copy(verify_copy(copy_directory, key, contents.department, ledger_id))
+        return
+    config_path, file, copy_directory = become_owner(config_path, file, copy_directory)
+    check_can_create(file)
+    _print_backup(file, create_backup(config_path, file))
+    if not no_ledger_copy:
+        config, max_age_ms = load_config_as_owner(config_path), max_age_days * DAY_MS
+        print_ledger_copy(refresh_copy(config, copy_directory, backup=file, max_age_ms=max_age_ms))
+
+
+def _print_backup(file: Path, contents: "Backup") -> None:
     report(backup=file, department=contents.department, created_ms=contents.created_ms)
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
     report(f"files:       {', '.join(contents.files)}", files=list(contents.files))
     report(f"vault:       {contents.vault_bytes} bytes", vault_bytes=contents.vault_bytes)
     if contents.token is not None:
         click.echo(f"not in it:   the PIN and the keys of the token {contents.token.token}")
-    if verify:
-        click.echo("verified:    the backup is authentic and readable")
 
 
 @click.command("backup-key")
@@ -84,10 +125,20 @@ def backup_key(config_path: Path) -> None:
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--rpc-address", help="host:port for peers; default: the old node's.")
 @click.option("--outside", is_flag=True, help="Also restore missing files outside DIRECTORY.")
+@ledger_copy_option("Where the ledger copy is kept. Default: FILE's directory.")
+@click.option(
+    "--no-ledger-copy", is_flag=True, help="Replay the ledger instead. Use this after a break-in."
+)
 @pkcs11_option("none; required if the old node used a token")
 @handle_errors
 def restore(
-    file: Path, directory: Path, rpc_address: str | None, outside: bool, pkcs11: str | None
+    file: Path,
+    directory: Path,
+    rpc_address: str | None,
+    outside: bool,
+    copy_directory: Path | None,
+    no_ledger_copy: bool,
+    pkcs11: str | None,
 ) -> None:
     """Replace a lost node from a backup.
 
@@ -95,19 +146,30 @@ def restore(
     signing keys, so the other departments have to admit it; the command prints the proposal that
     another member has to submit. For the backup of a hosted department, it prints how to authorize
     the host again.
+
+    The ledger and the usage indexes come from DEPARTMENT.ledger-copy. If that file is missing or
+    unusable, the command says why, and the node replays the ledger from the other members.
     """
     from node.admin.backup import restore as restore_node
+    from node.admin.ledger_copy import CopyDirectory
 
     key = read_recovery_key()
-    with file.open("rb") as stream:
+    with file.open("rb") as stream, closing(CopyDirectory(copy_directory or file.parent)) as copies:
         [directory] = become_owner(directory)
         result = restore_node(
-            stream, key, directory, rpc_address=rpc_address, outside=outside, pkcs11=pkcs11
+            stream,
+            key,
+            directory,
+            rpc_address=rpc_address,
+            outside=outside,
+            pkcs11=pkcs11,
+            copies=None if no_ledger_copy else copies,
         )
     _print_losses(result.backup)
     click.echo("tokens:      those added since are gone, and those revoked since are valid again.")
     click.echo("             Check `concordat-node token list` before you start the node")
     click.echo(f"settings:    repeat any later changes to {result.config.file}")
+    print_ledger_copy(result.ledger_copy)
     print_key_storage(result.config)
     if result.enrolment is None:
         _print_rehosting_steps(result.config)
@@ -115,7 +177,8 @@ def restore(
     path = enrolment_path(result.config.base, result.config.node.department)
     report(f"enrolment:   {path}", enrolment=path)
     report(f"fingerprint: {result.enrolment.fingerprint}", fingerprint=result.enrolment.fingerprint)
-    if load_genesis(result.config.path(result.config.node.genesis)).predecessor is not None:
+    genesis = load_genesis(result.config.path(result.config.node.genesis))
+    if genesis.predecessor is not None and result.ledger_copy.height is None:
         click.echo("first:       this is a successor ledger, so download its predecessor:")
         click.echo("             concordat-node recover-ledger genesis.json --from URL --token …")
     print_admission_steps(result.proposal, path)

@@ -3,6 +3,7 @@
 import json
 import os
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +18,22 @@ from ledger.errors import WrongFileKind
 from ledger.genesis import GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
 from node.admin.commands.keys import write_record_key
-from node.admin.commands.options import config_option, handle_errors, pkcs11_option
-from node.admin.commands.prompts import print_admission_steps, print_recovery_key, read_recovery_key
+from node.admin.commands.options import (
+    config_option,
+    handle_errors,
+    ledger_copy_option,
+    pkcs11_option,
+)
+from node.admin.commands.prompts import (
+    print_admission_steps,
+    print_ledger_copy,
+    print_recovery_key,
+    read_recovery_key,
+)
 from node.admin.init import enrol_without_node, init_hosted_department, init_node
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
+from node.config import Config
 from node.errors import ConfigInvalid
 from node.ownership import become_owner, load_config_as_owner
 from node.replication.credentials.identity import (
@@ -110,9 +122,18 @@ def _print_invitation(genesis: GenesisFile, invitation: Invitation | None) -> No
     type=ExistingFile,
     help="The file from a member's `concordat consortium invite`. Omit it for a founding member.",
 )
+@ledger_copy_option(
+    "With --join: start from the department's own ledger copy in this directory. Prompts for the "
+    "recovery key that protects it."
+)
 @handle_errors
 def init(
-    directory: Path, department: str, invitation_path: Path | None, pkcs11: str | None, **node: Any
+    directory: Path,
+    department: str,
+    invitation_path: Path | None,
+    copy_directory: Path | None,
+    pkcs11: str | None,
+    **node: Any,
 ) -> None:
     """Create a node's keys, configuration and enrolment file.
 
@@ -126,6 +147,7 @@ def init(
         --rpc-address fisheries.example:7400
     """
     genesis, invitation = _read_invitation(invitation_path) if invitation_path else (None, None)
+    install_copy = _open_ledger_copy(copy_directory, genesis) if copy_directory else None
     [directory] = become_owner(directory)
     directory = directory.resolve()
     recovery = RecoveryKey.generate()
@@ -154,6 +176,24 @@ def init(
     if genesis is not None:
         _print_invitation(genesis, invitation)
     print_recovery_key(recovery, is_first=genesis is None)
+    if install_copy is not None:
+        install_copy(load_config_as_owner(directory / "node.toml"))
+    _print_next_steps(directory, department, genesis)
+
+
+def _open_ledger_copy(directory: Path, genesis: GenesisFile | None) -> Callable[[Config], None]:
+    """Prompt for the key of a ledger copy, and return a function that installs it in a new node."""
+    from node.admin.ledger_copy import CopyDirectory, install_copy
+
+    if genesis is None:
+        raise click.UsageError("--ledger-copy requires --join")
+    key = read_recovery_key()
+    copies = click.get_current_context().with_resource(closing(CopyDirectory(directory)))
+    return lambda config: print_ledger_copy(install_copy(copies, key, config))
+
+
+def _print_next_steps(directory: Path, department: str, genesis: GenesisFile | None) -> None:
+    path = enrolment_path(directory, department)
     if genesis is None:
         click.echo(f"next:        send {path.name} to the person who assembles the genesis")
     elif any(entry.department == department for entry in genesis.genesis.departments):

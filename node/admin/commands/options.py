@@ -76,6 +76,12 @@ def pkcs11_option(default: str) -> Callable[[Callable[..., Any]], Callable[..., 
     )
 
 
+def ledger_copy_option(help_text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Return the option `--ledger-copy`, which sets the parameter `copy_directory`."""
+    directory = click.Path(path_type=Path, file_okay=False, readable=False)
+    return click.option("--ledger-copy", "copy_directory", type=directory, help=help_text)
+
+
 def handle_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a command so that it prints expected errors with their remedy and exits with 1."""
 

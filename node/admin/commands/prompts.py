@@ -2,14 +2,19 @@
 
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from common.bidi import escape_for_terminal
 from ledger.genesis import EnrolmentFile
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
 from node.replication.credentials.identity import find_pkcs11_token
+
+if TYPE_CHECKING:
+    from node.admin.ledger_copy import CopyOutcome
 
 
 def read_recovery_key() -> RecoveryKey:
@@ -45,6 +50,17 @@ def print_revocation_steps(file: EnrolmentFile) -> None:
     click.echo("then:        start this node. Once it is admitted, your delegate revokes the old")
     click.echo("             record key: `concordat consortium status` lists both keys.")
     click.echo(f"             Keep {new.key.hex()[:16]}, which is the new one")
+
+
+def print_ledger_copy(outcome: "CopyOutcome") -> None:
+    """Print what a command did with the ledger copy."""
+    report(
+        f"ledger copy: {escape_for_terminal(outcome.text)}",
+        ledger_copy={"status": outcome.status, "height": outcome.height, "detail": outcome.text},
+    )
+    if outcome.status == "unused":
+        click.echo("             The node replays the ledger instead, to rebuild what it lacks.")
+        click.echo("             That can take hours")
 
 
 def print_key_storage(config: Config) -> None:

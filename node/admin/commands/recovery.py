@@ -14,6 +14,7 @@ from node.admin.commands.options import config_option, handle_errors, pkcs11_opt
 from node.admin.commands.prompts import (
     print_admission_steps,
     print_key_storage,
+    print_ledger_copy,
     print_recovery_key,
     print_revocation_steps,
     read_recovery_key,
@@ -35,6 +36,11 @@ from node.replication.credentials.identity import enrolment_path
 @click.option(
     "--new-recovery-key", is_flag=True, help="Also replace a lost or stolen recovery key."
 )
+@click.option(
+    "--no-ledger-copy",
+    is_flag=True,
+    help="Replay the ledger and rebuild the usage indexes. Use this after a break-in.",
+)
 @pkcs11_option("none; required if the old node used a token")
 @handle_errors
 def replace_identity(
@@ -42,24 +48,32 @@ def replace_identity(
     rpc_address: str | None,
     force: bool,
     new_recovery_key: bool,
+    no_ledger_copy: bool,
     pkcs11: str | None,
 ) -> None:
     """Replace a node whose disk is lost or whose key is unsafe.
 
-    Stop the node first. The command moves the old keys and store aside, creates new keys, an empty
-    store and an enrolment, and prints the proposal that another member has to submit. The vault's
-    secret is kept. See docs/guides/recovery.md for the full procedure.
+    Stop the node first. The command moves the old keys and store aside, creates new keys and an
+    enrolment, and prints the proposal that another member has to submit. The vault's secret is
+    kept, and so is a copy of the store if it is sound. See docs/guides/recovery.md for the full
+    procedure.
     """
     from node.admin import replace_identity
 
     config = load_config_as_owner(config_path)
     recovery = RecoveryKey.generate() if new_recovery_key else None
     result = replace_identity.replace_identity(
-        config, rpc_address=rpc_address, force=force, recovery=recovery, pkcs11=pkcs11
+        config,
+        rpc_address=rpc_address,
+        force=force,
+        recovery=recovery,
+        pkcs11=pkcs11,
+        replay=no_ledger_copy,
     )
     report(set_aside=result.set_aside)
     for path in result.set_aside:
         click.echo(f"set aside:   {path}  (keep it: it may be evidence)")
+    print_ledger_copy(result.ledger_copy)
     print_key_storage(config)
     report(f"enrolment:   {result.enrolment_path}", enrolment=result.enrolment_path)
     report(f"fingerprint: {result.enrolment.fingerprint}", fingerprint=result.enrolment.fingerprint)

@@ -22,6 +22,9 @@ from node.replication.storage.kv_store import KeyValueStore
 from node.system.active_alarms import Alarms
 from node.system.files import make_private_directory
 
+INDEXES_DIRECTORY = "uses"
+"""The directory in `node.spool` that contains the stores."""
+
 IDLE_STORES_MAX = 2
 """Number of unused stores that stay open, so that memory does not grow with the periods."""
 

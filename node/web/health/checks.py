@@ -251,6 +251,9 @@ REPORTED_JUMP_MS_MIN = 600_000
 BACKUP_FILE = "last-backup"
 """A file in the `node.spool` directory with the Unix time of the last backup, in milliseconds."""
 
+COPY_FAILED_FILE = "ledger-copy-failed"
+"""A file in the `node.spool` directory that exists if the last ledger copy failed."""
+
 BACKUP_STALE_MS = 3 * DAY_MS
 """Age of the last backup at which the check starts to warn."""
 
@@ -273,9 +276,15 @@ def _check_backup(config: Config, now_ms: int) -> HealthCheck:
             "backup", "warning", LocalizedText("none has been made yet"), _BACKUP_REMEDY
         )
     text = LocalizedText("the last one was made on %(day)s", day=format_date(last_backup_ms))
-    if now_ms - last_backup_ms < BACKUP_STALE_MS:
-        return HealthCheck("backup", "ok", text)
-    return HealthCheck("backup", "warning", text, _BACKUP_REMEDY)
+    if now_ms - last_backup_ms >= BACKUP_STALE_MS:
+        return HealthCheck("backup", "warning", text, _BACKUP_REMEDY)
+    with suppress(FileNotFoundError):
+        failed_s = (config.path(config.node.spool) / COPY_FAILED_FILE).stat().st_mtime
+        if now_ms - failed_s * 1000 < BACKUP_STALE_MS:  # otherwise copies were turned off
+            text = LocalizedText("the last copy of the ledger failed, so a restore would be slower")
+            remedy = LocalizedText("Run `concordat-node backup FILE`, which shows the cause.")
+            return HealthCheck("backup", "warning", text, remedy)
+    return HealthCheck("backup", "ok", text)
 
 
 # Peers and their clocks, as seen by a running node or by `concordat-node doctor`.

@@ -1,8 +1,8 @@
 """The schema of the usage statistics, and how their SQLite database is opened.
 
-The database is derived entirely from the ledger, so it is not backed up, and it is rebuilt if it is
-missing, corrupt, or of another schema version or ledger. Counts are retained per minute for two
-days, per hour for forty days, and per day indefinitely.
+The database is derived entirely from the ledger, so it is rebuilt if it is missing, corrupt, or of
+another schema version or ledger. Counts are retained per minute for two days, per hour for forty
+days, and per day indefinitely.
 
 Two kinds of pre-aggregated totals keep long periods cheap. Rollups sum each grant over several
 days, so that any period is covered by a few buckets (`cover_period`). The `daily_` tables sum each

@@ -546,7 +546,7 @@ def test_backup_overwrites_only_other_backups(node_dir: Path) -> None:
 
 
 def test_concurrent_backup_is_rejected(node_dir: Path) -> None:
-    with backup._locked_staging_directory(node_dir / "spool"):
+    with backup.locked_staging_directory(node_dir / "spool" / "backup"):
         shown = run_failing(
             "backup", node_dir.parent / "second", "--config", node_dir / "node.toml"
         )
