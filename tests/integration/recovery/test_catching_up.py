@@ -120,7 +120,6 @@ async def join_long_ledger(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
         await new.node.wait_until_caught_up()
         assert len((await client.get("/v1/datasets")).json()["items"]) == DATASETS
-        await write_records(new, 1)
 
     async with run_node(config) as alone, create_client(alone, secret) as client:
         assert (await client.get("/readyz")).status_code == 503
