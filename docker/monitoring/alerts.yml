@@ -208,7 +208,7 @@ groups:
           description: "Run `concordat-node doctor` there: the `version` check gives the remedy. Otherwise the node may go out of service."
 
       - alert: ConcordatAlarm
-        expr: concordat_check_state{check=~"alarm|mail"} == 1
+        expr: concordat_check_state{check=~"alarm|mail|department|voters"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:

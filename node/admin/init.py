@@ -30,6 +30,7 @@ from node.admin.recovery_key import RecoveryKey
 from node.config import Config, HttpSection, RpcSection, load_config
 from node.errors import ConfigInvalid
 from node.replication.credentials.identity import (
+    OFFLINE_KEY_HOLDER,
     Identity,
     build_record_key_fields,
     create_identity,
@@ -334,7 +335,7 @@ def enrol_without_node(
         department=department,
         title=title,
         translations=translations,
-        record_keys=(RecordKey(identity.record_key, "the department"),),
+        record_keys=(RecordKey(identity.record_key, OFFLINE_KEY_HOLDER),),
         nodes=(),
         recovery_key=recovery.signer.public_key,
     )

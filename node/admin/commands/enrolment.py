@@ -37,6 +37,7 @@ from node.config import Config
 from node.errors import ConfigInvalid
 from node.ownership import become_owner, load_config_as_owner
 from node.replication.credentials.identity import (
+    OFFLINE_KEY_HOLDER,
     build_record_key_fields,
     enrolment_path,
     load_genesis,
@@ -268,7 +269,7 @@ def enrol(
             load_signer(directory / "keys" / "record.key"),
             ledger_id=genesis.ledger_id,
             department=department,
-            holder="the department",
+            holder=OFFLINE_KEY_HOLDER,
             recovery=recovery.signer,
         )
         write_record_key(directory / "record-key.json", content)

@@ -67,14 +67,16 @@ def _ready_callback(config: Config) -> Callable[[Any], None]:
 @click.argument("state", type=click.Choice(["on", "off"]))
 @config_option
 @click.option("--timeout-seconds", "timeout", default=60, show_default=True, help="Maximum wait.")
+@click.option("--force", is_flag=True, help="Drain even if the ledger stops without this node.")
 @handle_errors
-def maintenance(state: str, config_path: Path, timeout: int) -> None:
+def maintenance(state: str, config_path: Path, timeout: int, force: bool) -> None:
     """Drain this node before a stop, or return it to service.
 
     With `on`, the node transfers leadership, and GET /readyz returns 503 so that a load balancer
     stops routing to it. Other departments' requests move to the department's other nodes, if any
     respond. The command returns once no exchange is in progress; then stop the node. It exits with
-    1 if the timeout expires first. A restart ends maintenance mode.
+    1 if the timeout expires first, or if too few other voters are working to keep the ledger
+    running. A restart ends maintenance mode.
 
     \b
     concordat-node maintenance on
@@ -100,7 +102,8 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
         )
         click.echo(f"waiting: {pending_work}")
 
-    if not asyncio.run(enter_maintenance(config, timeout_s=timeout, on_progress=print_progress)):
+    drain = enter_maintenance(config, timeout_s=timeout, force=force, on_progress=print_progress)
+    if not asyncio.run(drain):
         remedy = "Wait, or cancel with `maintenance off`."
         raise NodeError(f"this node is not drained yet: {pending_work}", remedy=remedy)
     report("this node is drained: stop it now, or cancel with `maintenance off`", maintenance=True)

@@ -9,22 +9,26 @@ Sign-ins are logged by pseudonym. If the process is killed, those of the last mi
 
 import asyncio
 import json
+import re
 from dataclasses import fields
 from typing import Any
 
 import structlog
 
 from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
+from contracts.calendars import DAY_MS
 from contracts.consortium import department_of_key, get_node
 from ledger.codec import text_error
 from ledger.records import ACTOR_LENGTH_MAX
 from node.config import SECTIONS, TABLES
 from node.errors import NodeError, SigningUnavailable
+from node.gateway.exchange.vault.restore_state import VaultGap
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica.ports import Accepted
 from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
+from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.health.checks import read_last_backup_ms
 from node.web.tokens import Token
@@ -40,6 +44,14 @@ DIGESTS_FILE = "admin-log.json"
 
 If it is missing, everything is logged again.
 """
+
+LOST_CHANGES_MS = 14 * DAY_MS
+"""How long after a restore its lost changes are listed. Later, a name may be in use again."""
+
+BATCH_LEAVES = 10_000
+"""Leaves read at a time, so that a long search can be interrupted and resumed."""
+
+_CHANGE = re.compile(r"(?:new and )?(new|changed|removed) ((?:token|source|setting) .+)")
 
 log = structlog.get_logger("concordat")
 
@@ -90,7 +102,10 @@ class AuditLog:
             return  # a hosted department that has not yet authorized its host's key
         await self._log_sign_ins()
         revoked_tokens = set(self._department.tokens.removed)
-        current, revoked_names = self._current_digests(), set(map(_token_label, revoked_tokens))
+        current, revoked_names = (
+            _compute_digests(self._department),
+            set(map(_token_label, revoked_tokens)),
+        )
         changed = [
             name
             for name in sorted(revoked_names | current.keys() | self._logged_digests.keys())
@@ -145,42 +160,91 @@ class AuditLog:
             if isinstance(outcome, Accepted):
                 self._department.pending_sign_ins.discard(sign_in)
 
-    def _current_digests(self) -> dict[str, str]:
-        """Return a keyed digest of each current token, source, setting and backup, by name."""
-        config = self._department.config
-        items: dict[str, Any] = {
-            _token_label(token): (
-                token.sha256,
-                token.expires_at_ms,
-                token.datasets,
-                token.application,
-            )
-            for token in self._department.tokens.all()
-        }
-        for name, source in config.sources.items():
-            items[f"source {_escape(name)}"] = source
-        items |= {f"setting {name}": getattr(config, name) for name in TABLES if name != "sources"}
-        for section, schema in SECTIONS.items():
-            for entry in fields(schema):
-                value = getattr(getattr(config, section), entry.name)
-                if value != entry.default:
-                    items[f"setting {section}.{entry.name}"] = value
-        backup = read_last_backup_ms(config)
-        if backup is not None:
-            items["backup"] = backup
-        derive = self._department.signer.identity.derive
-        return {
-            name: derive("noted", repr(value).encode()).hex()
-            for name, value in items.items()
-            if value != {}
-        }
-
     def _load_digests(self) -> dict[str, str]:
         try:
             digests: dict[str, str] = json.loads(self._path.read_bytes())
             return dict(digests)
         except (OSError, ValueError, TypeError):
             return {}
+
+
+class LostChanges:
+    """Finds the changes that a department logged between a backup and its restore."""
+
+    def __init__(self, department: DepartmentContext) -> None:
+        self.department = department
+        self._unread: range | None = None
+        self._changes: dict[str, str] = {}
+        self._lock = asyncio.Lock()
+
+    async def list_pending(self) -> list[str]:
+        """Return those that may not have been repeated. Call it once the node has caught up.
+
+        The log has only names, so the next backup counts as the operator's confirmation. Revoked
+        tokens are listed even then, since a timer may have created that backup.
+        """
+        department = self.department
+        gaps = await in_thread(department.vault.restore_state.list_gaps)
+        if not gaps or department.node.clock.now_ms() > gaps[-1].until_ms + LOST_CHANGES_MS:
+            return []
+        async with self._lock:
+            while self._unread is None or self._unread:
+                await in_thread(self._read_batch, gaps[-1])
+        has_backup = (read_last_backup_ms(department.config) or 0) > gaps[-1].until_ms
+        current = _compute_digests(department)
+        pending = []
+        for name, change in sorted(self._changes.items()):
+            if change == "removed":
+                is_pending = name in current and (name.startswith("token ") or not has_backup)
+            else:
+                is_pending = not has_backup and (change == "changed" or name not in current)
+            if is_pending:
+                pending.append(f"{change} {name}")
+        return pending
+
+    def _read_batch(self, gap: VaultGap) -> None:
+        view = self.department.node.view()
+        if self._unread is None:
+            self._unread = range(*map(view.count_leaves_before, (gap.from_ms, gap.until_ms)))
+        for record in view.iter_records(self._unread[:BATCH_LEAVES], kinds=["node.admin-event"]):
+            if record.header.department != self.department.name:
+                continue
+            for match in filter(None, map(_CHANGE.fullmatch, record.body.about)):
+                change, name = match.groups()
+                is_replaced = change == "new" and self._changes.get(name, "new") != "new"
+                self._changes[name] = "changed" if is_replaced else change
+        self._unread = self._unread[BATCH_LEAVES:]
+
+
+def _compute_digests(department: DepartmentContext) -> dict[str, str]:
+    """Return a keyed digest of each current token, source, setting and backup, by name."""
+    config = department.config
+    items: dict[str, Any] = {
+        _token_label(token): (
+            token.sha256,
+            token.expires_at_ms,
+            token.datasets,
+            token.application,
+        )
+        for token in department.tokens.all()
+    }
+    for name, source in config.sources.items():
+        items[f"source {_escape(name)}"] = source
+    items |= {f"setting {name}": getattr(config, name) for name in TABLES if name != "sources"}
+    for section, schema in SECTIONS.items():
+        for entry in fields(schema):
+            value = getattr(getattr(config, section), entry.name)
+            if value != entry.default:
+                items[f"setting {section}.{entry.name}"] = value
+    backup = read_last_backup_ms(config)
+    if backup is not None:
+        items["backup"] = backup
+    derive = department.signer.identity.derive
+    return {
+        name: derive("noted", repr(value).encode()).hex()
+        for name, value in items.items()
+        if value != {}
+    }
 
 
 def _token_label(token: Token) -> str:

@@ -10,6 +10,7 @@ from functools import partial
 
 from node.admin.server.audit_log import set_up_audit_log
 from node.admin.server.drain import set_up_maintenance
+from node.admin.server.inventory import set_up_inventory
 from node.config import Config, load_hosted_config
 from node.gateway.exchange.external.bulk import VALID_MS as BULK_VALID_MS
 from node.gateway.exchange.provider.bulkhead import Bulkheads
@@ -75,6 +76,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
     )
     set_up_replication(lifecycle, owner.signer)
     set_up_maintenance(lifecycle, owner)
+    set_up_inventory(lifecycle, owner)
     _set_up_notifications(lifecycle, owner)
     await set_up_key_monitor(lifecycle, [each.signer.identity for each in owner.departments])
     return owner

@@ -125,6 +125,8 @@ The last part is padded with spaces, because the receipt makes the response size
 people's responses fall into the same size step of 50,000 bytes.
 """
 
+_NOT_READY = "the provider's node is running, but its usage index or a tag key is not available yet"
+
 
 class AccessDetailsRequest(Format, frozen=True):
     """Body of the `access-details` RPC.
@@ -360,7 +362,7 @@ class AccessLogService:
                         proofs.append(proof)
                 terms = read_terms(get, chain(*accesses))
         except (RpcError, Unavailable) as error:
-            raise SourceUnavailable(str(error)) from None
+            raise SourceUnavailable(str(error), public_detail=_NOT_READY) from None
         return VerifiableAccessLog(
             period, until_ms, covered, tuple(identifiers), tuple(map(tuple, accesses)), terms
         )
@@ -391,7 +393,7 @@ class AccessLogService:
         try:
             grant_ids = sorted(self._indexer.unindexed.count_unopened(period))
         except Unavailable as error:
-            raise SourceUnavailable(str(error)) from None
+            raise SourceUnavailable(str(error), public_detail=_NOT_READY) from None
         now_ms = self._node.clock.now_ms()
         return tuple(each for each in grant_ids if is_disclosed(self._get_grant(each), now_ms))
 

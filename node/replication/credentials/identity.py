@@ -55,6 +55,9 @@ from node.system.files import (
     write_atomically,
 )
 
+OFFLINE_KEY_HOLDER = "the department"
+"""The holder of a record key from `concordat-node enrol`, which is on no node."""
+
 _SIGNING_KEYS = ("checkpoint", "proposal", "record", "tls", "publication")
 _ALL_KEYS = (*_SIGNING_KEYS, "secret")
 _NEXT_RECORD_KEY = "record.next.key"

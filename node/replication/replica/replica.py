@@ -546,6 +546,11 @@ class Replica:
         return self._effects.reported_certificate
 
     @property
+    def signed_height(self) -> int:
+        """The highest height for which this node's signature is durable, or 0."""
+        return self._effects.durable.signed_height
+
+    @property
     def status(self) -> ReplicaStatus:
         """Whether and how this node participates (see `replica.rollback_guard`)."""
         return self._rollback_check.status

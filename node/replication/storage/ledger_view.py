@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from contracts import exchanges
+from contracts.application_grants import list_application_grants
 from contracts.catalogue import (
     DATASET_VERSION,
     Dataset,
@@ -147,6 +148,14 @@ class LedgerView:
             dataset = datasets.parse(value)
             if dataset.status == "offered":
                 yield dataset
+
+    def iter_application_grants(self, consumer: str) -> Iterator[Grant]:
+        """Yield the grants in the indexes of a consumer's applications, some more than once."""
+        indexes = self._state(f"app-grants/{consumer}/".encode(), bytes)
+        for key, _ in indexes.scan():
+            provider, name, application = key.removeprefix(indexes.prefix).decode().split("/", 2)
+            entries = list_application_grants(self, consumer, f"{provider}/{name}", application)
+            yield from (grant for grant, _ in entries)
 
     def read_members(self) -> dict[str, Member]:
         """Return every department that is or was a member, ordered by name."""

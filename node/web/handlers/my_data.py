@@ -15,7 +15,7 @@ from audit.proofs.access_log import list_noticed_grants
 from audit.proofs.access_log_periods import AccessLogPeriods
 from audit.proofs.build import Unprovable
 from audit.proofs.format import PROOF_BYTES_MAX
-from common.error_codes import get_error_code, is_failure
+from common.error_codes import is_failure
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member, get_setting
@@ -63,6 +63,7 @@ from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.my_data_failures import explain_failure
 from node.web.handlers.my_data_scope import describe_person, list_uncovered
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import wait_until_certified
@@ -338,7 +339,7 @@ class _ProviderResult:
     """The result of querying one department.
 
     Attributes:
-        response: None if the department has no usage index, or did not respond.
+        response: None if the department has no usage index, or the exchange failed.
         missing: Why entries are missing. Also set if the index is out of date.
         named: The ids of the accesses whose query named the person.
         recent: The accesses that `response` does not cover.
@@ -421,7 +422,7 @@ async def _query_provider(
         return _failed_result(provider, "department-retired", f"{provider} has left the consortium")
     if portal_grant is None:
         return _failed_result(
-            provider, "grant-not-active", f"{provider} has not granted access to {portal} yet"
+            provider, "grant-not-active", f"{portal} has no grant for the log of {provider} yet"
         )
     request = DataRequest(
         grant_id=portal_grant.grant_id,
@@ -461,7 +462,7 @@ async def _query_provider(
         return _failed_result(provider, error.code, error.detail)
     except TimeoutError:
         return _failed_result(
-            provider, "provider-unavailable", f"{provider} did not respond in time"
+            provider, "deadline-exceeded", f"the log of {provider} did not arrive in time"
         )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
@@ -480,7 +481,7 @@ def _build_result(
     """Return the accesses and the gaps of a verified response. Blocks."""
     log, recent = response.log, _select_recent(department, provider, period, response)
     if log is None:
-        missing = _index_late(f"{provider} responded without a usage index")
+        missing = explain_failure("not-ready", f"{provider} responded without a usage index")
         return _ProviderResult(provider, missing=missing, recent=recent)
     gap = _find_gap(department, provider, period, log.until_ms, is_exhaustive=is_exhaustive)
     if gap is None or not is_exhaustive:
@@ -563,8 +564,7 @@ def _find_gap(
 
 
 def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
-    remedy = get_error_code(code).remedy
-    return _ProviderResult(provider, missing=MissingView(code=code, detail=detail, remedy=remedy))
+    return _ProviderResult(provider, missing=explain_failure(code, detail))
 
 
 def _index_pending(provider: str) -> MissingView:

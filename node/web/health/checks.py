@@ -120,7 +120,7 @@ def run_local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
         ("certificate", _check_certificate),
         ("tokens", _check_tokens),
         ("disk", _check_disks),
-        ("backup", _check_backup),
+        ("backup", check_backup),
     ):
         with catch_as_failed_check(name, checks):
             checks.append(check(config, now_ms))
@@ -269,7 +269,8 @@ def read_last_backup_ms(config: Config) -> int | None:
         return None
 
 
-def _check_backup(config: Config, now_ms: int) -> HealthCheck:
+def check_backup(config: Config, now_ms: int) -> HealthCheck:
+    """Check the age of a department's last backup. Blocks on file I/O."""
     last_backup_ms = read_last_backup_ms(config)
     if last_backup_ms is None:
         return HealthCheck(

@@ -1,11 +1,11 @@
 """Health checks that need a running node: ledger, latency, peers, clocks, version and alarms.
 
 `concordat-node doctor` queries them over the peer port. It authenticates with the node's own TLS
-key, so it needs no token. Other members receive only the node's time, and whether its disk is slow.
+key, so it needs no token. Other members receive the rest of a `HealthResponse`, but no checks.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from typing import Annotated, NamedTuple, get_args
@@ -47,6 +47,7 @@ from node.web.health.checks import (
     check_peers,
     check_portal_issuer,
     check_trusted_time,
+    format_names,
     is_healthy,
     read_local_stats,
     run_local_checks,
@@ -57,6 +58,15 @@ from node.web.health.latency_checks import check_disk_latency, check_elections, 
 from node.web.health.lateness import LatenessMonitor, ServedDepartment
 from node.web.health.missing_consents import check_missing_consents
 from node.web.health.siblings import SiblingComparison
+from node.web.health.voters import (
+    VOTER_FAULTS,
+    VoterFault,
+    VoterReport,
+    build_voter_report,
+    count_spare_voters,
+    find_voter_fault,
+    is_overdue,
+)
 
 HEALTH_METHOD = "health"
 """The RPC method. It returns a `HealthResponse` as JSON."""
@@ -68,10 +78,13 @@ FILE_CHECK_INTERVAL_S = 10.0
 """Seconds between two runs of the checks that read files."""
 
 PEER_POLL_INTERVAL_S = 5.0
-"""Seconds between two queries of the siblings' digests and, if needed, the voters' disks."""
+"""Seconds between two queries of the siblings' digests and the voters' health."""
 
 PEER_TIMEOUT_S = 2.0
 """Timeout of such a query. `doctor` waits for it, within its own timeout."""
+
+REFRESH_TIMEOUT_S = PEER_TIMEOUT_S + 1
+"""How long `doctor` waits for fresh results, which may need such a query."""
 
 PEER_RESPONSE_BYTES_MAX = 4_096
 
@@ -109,11 +122,15 @@ class HealthResponse(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         slow_sync_ms: Duration of the ledger store's fsyncs if its disk is slow, and otherwise 0.
+        voter: Whether the node could sign the next block.
+        record_key: The public key with which it signs its department's records.
     """
 
     time_ms: Annotated[int, Meta(ge=0, le=LATEST_MS)]
     checks: list[HealthCheck]
     slow_sync_ms: Annotated[int, Meta(ge=0, le=FSYNC_MS_MAX)] = 0
+    voter: VoterReport | None = None
+    record_key: bytes = b""
 
 
 class NotReadyReason(NamedTuple):
@@ -129,6 +146,7 @@ class Health:
     Attributes:
         local_stats: The values behind the file-based checks, refreshed every
             `FILE_CHECK_INTERVAL_S`.
+        inventory_checks: The latest results of `node.admin.server.inventory`.
         refreshers: They update cached results for `doctor`, which gets the old ones on a timeout.
     """
 
@@ -137,6 +155,7 @@ class Health:
         self._issuer_keys = issuer_keys
         self._local_checks: Sequence[HealthCheck] = ()
         self.refreshers: list[Step] = [self._refresh_local_checks]
+        self.inventory_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
         self.source_load = SourceLoadMonitor(node.metrics)
@@ -145,6 +164,7 @@ class Health:
         self._comparisons: list[SiblingComparison] = []
         self._installed = VERSION
         self._peer_fsyncs_ms: dict[str, int] = {}
+        self._voter_faults: dict[NodeId, VoterFault | None] = {}
         self._is_healthy = False
         self._cache_expires_s = 0.0
 
@@ -170,6 +190,7 @@ class Health:
             *self.live_checks(),
             self._check_sources(),
             *self._check_mail(),
+            *self.inventory_checks,
             *self._local_checks,
         ]
 
@@ -206,40 +227,117 @@ class Health:
         node = self._node
         checks = []
         if sender == node.identity.node_id:
-            refreshes = [asyncio.wait_for(step(), PEER_TIMEOUT_S) for step in self.refreshers]
-            await asyncio.gather(self._query_peer_disks(), *refreshes, return_exceptions=True)
+            refreshes = [asyncio.wait_for(step(), REFRESH_TIMEOUT_S) for step in self.refreshers]
+            await asyncio.gather(self._query_voters(), *refreshes, return_exceptions=True)
             checks = self.checks
         disk = node.fsyncs.get_slow_disk("ledger")
         fsync_ms = 0 if disk is None else min(round(disk.duration_s * 1000), FSYNC_MS_MAX)
-        response = HealthResponse(node.clock.read().system_ms, checks, fsync_ms)
+        response = HealthResponse(
+            time_ms=node.clock.read().system_ms,
+            checks=checks,
+            slow_sync_ms=fsync_ms,
+            voter=build_voter_report(node),
+            record_key=node.identity.record_key,
+        )
         yield msgspec.json.encode(response, enc_hook=str)
 
     async def watch_peers(self) -> None:
-        """Poll the siblings, and the voters' disks while elections repeat or one is slow."""
+        """Poll the voters and the siblings until cancelled."""
 
         async def poll() -> None:
-            if self._peer_fsyncs_ms or self._check_elections(has_slow_disk=False).state != "ok":
-                await self._query_peer_disks()
+            await self._query_voters()
             await asyncio.gather(*(each.compare() for each in self._comparisons))
 
         await run_periodically(poll, interval_s=PEER_POLL_INTERVAL_S)
 
-    async def _query_peer_disks(self) -> None:
+    async def query_peer(self, peer: NodeId) -> HealthResponse | None:
+        """Return another node's health, or None unless it responds within `PEER_TIMEOUT_S`."""
         network = self._node.network
-        assert network is not None, "the node has been started"
+        if network is None or not network.is_responsive(peer):
+            return None
+        try:
+            async with asyncio.timeout(PEER_TIMEOUT_S):
+                chunks = network.call(peer, HEALTH_METHOD, b"", timeout_s=PEER_TIMEOUT_S)
+                data = await read_response(chunks, PEER_RESPONSE_BYTES_MAX)
+            return msgspec.json.decode(data, type=HealthResponse)
+        except (PeerUnavailable, TimeoutError, RpcError, msgspec.DecodeError, RecursionError):
+            return None
 
-        async def query(peer: NodeId) -> int:
-            try:
-                async with asyncio.timeout(PEER_TIMEOUT_S):
-                    chunks = network.call(peer, HEALTH_METHOD, b"", timeout_s=PEER_TIMEOUT_S)
-                    data = await read_response(chunks, PEER_RESPONSE_BYTES_MAX)
-                return msgspec.json.decode(data, type=HealthResponse).slow_sync_ms
-            except (PeerUnavailable, TimeoutError, RpcError, msgspec.DecodeError, RecursionError):
-                return 0
+    async def _query_voters(self) -> None:
+        """Ask the voters whether they are working, and whether their disks are slow."""
+        node = self._node
+        height = node.events.certified_height
+        voters = sorted(set().union(*node.tip().voters.sets()))
+        peers = [voter for voter in voters if voter != node.identity.node_id]
+        results = zip(peers, await asyncio.gather(*map(self.query_peer, peers)), strict=True)
+        responses = {peer: response for peer, response in results if response is not None}
+        self._peer_fsyncs_ms = {
+            self.describe_node(peer): response.slow_sync_ms
+            for peer, response in responses.items()
+            if response.slow_sync_ms
+        }
+        reports = {peer: response.voter for peer, response in responses.items()}
+        reports[node.identity.node_id] = build_voter_report(node)
+        self._voter_faults = {
+            voter: find_voter_fault(node, reports.get(voter), certified_height=height)
+            for voter in voters
+        }
 
-        voters = [voter for voter in self._node.tip().voters.voters if voter in network.connected]
-        results = zip(voters, await asyncio.gather(*map(query, voters)), strict=True)
-        self._peer_fsyncs_ms = {self.describe_node(voter): ms for voter, ms in results if ms}
+    async def find_stop_refusal(self) -> str | None:
+        """Ask the voters, and return why the ledger needs this node, or None if it does not."""
+        await self._query_voters()
+        faults = dict(self._voter_faults)
+        if self._node.identity.node_id not in faults:
+            return None
+        del faults[self._node.identity.node_id]
+        if not faults:
+            return "it is the only voter"
+        if self._count_spare_voters(faults) >= 0:
+            return None
+        if not any(faults.values()):
+            return "the other voters are too few for a quorum"
+        return f"too few other voters are working ({self._describe_faults(faults)})"
+
+    def _count_spare_voters(self, faults: Mapping[NodeId, VoterFault | None]) -> int:
+        return count_spare_voters(
+            self._node.tip().voters,
+            working=[voter for voter, fault in faults.items() if fault is None],
+            byzantine_voters=self._node.genesis.genesis.byzantine_voters,
+        )
+
+    def _describe_faults(self, faults: Mapping[NodeId, VoterFault | None]) -> str:
+        return format_names(
+            [
+                LocalizedText(
+                    "%(node)s: %(why)s", node=self.describe_node(voter), why=VOTER_FAULTS[fault]
+                )
+                for voter, fault in faults.items()
+                if fault is not None
+            ]
+        )
+
+    def _check_voters(self) -> list[HealthCheck]:
+        """Say how many more voters may fail, as of the latest query."""
+        node, faults = self._node, self._voter_faults
+        if not faults or not node.follows_ledger:  # it may not know the current voters
+            return []
+        working, spare = list(faults.values()).count(None), self._count_spare_voters(faults)
+        counts = {"count": working, "all": len(faults)}
+        if spare < 0:
+            text = LocalizedText("%(count)s of %(all)s working, which is too few", **counts)
+        else:
+            text = LocalizedText(
+                "%(count)s of %(all)s working; %(spare)s more may fail", spare=spare, **counts
+            )
+        if working == len(faults):
+            return [HealthCheck("voters", "ok", text)]
+        text = LocalizedText(
+            "%(summary)s. Not working: %(names)s", summary=text, names=self._describe_faults(faults)
+        )
+        is_stalled = is_overdue(node, node.events.certified_height, target=node.events.height)
+        state: State = "failed" if spare < 0 and is_stalled else "warning"
+        remedy = LocalizedText("Ask their operators to run `concordat-node doctor`.")
+        return [HealthCheck("voters", state, text, remedy)]
 
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers, alarms and late work."""
@@ -250,6 +348,7 @@ class Health:
         return [
             *self._check_latency(),
             self._check_ledger(),
+            *self._check_voters(),
             check_peers(peers),
             *(
                 check

@@ -244,7 +244,7 @@ def test_node_streams_through_the_ingress(city: HelmConsortium) -> None:
 
 
 def test_unready_node_is_alive_and_reachable(city: HelmConsortium) -> None:
-    city.housing.exec("concordat-node maintenance on")
+    city.housing.exec("concordat-node maintenance on --force")
     city.cluster.wait_for_success("kubectl wait pod/concordat-0 --for condition=Ready=false")
     city.cluster.run(city.housing.get_liveness_command())
     time.sleep(3)  # Traefik applies changes every 2 s

@@ -213,7 +213,11 @@ def test_haproxy_passes_on_the_public_url(proxy: Proxy, tmp_path: Path) -> None:
 def test_draining_node_is_unready_and_closes_connections(proxy: Proxy) -> None:
     def set_maintenance(state: str) -> None:
         config_file = str(proxy.node.folder / "node.toml")
-        run(build_command("concordat-node", "maintenance", state, "--config", config_file))
+        run(
+            build_command(
+                "concordat-node", "maintenance", state, "--force", "--config", config_file
+            )
+        )
 
     set_maintenance("on")
     try:

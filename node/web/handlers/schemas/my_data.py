@@ -93,16 +93,31 @@ class IndexView(BaseModel):
     disputed_by: list[str]
 
 
+FailureCause = Literal[
+    "unreachable",
+    "not-ready",
+    "busy",
+    "not-granted",
+    "sign-in",
+    "rate-limited",
+    "invalid",
+    "retired",
+    "other",
+]
+
+
 class MissingView(BaseModel):
     """Why a department's entries are missing, and what to do about it.
 
     Attributes:
+        cause: If the department's log could not be fetched, what to tell the person.
         consumers: For `receipts-unopened`, the departments whose accesses may be missing.
     """
 
     code: str
     detail: str
     remedy: str
+    cause: FailureCause | None = None
     consumers: list[str] = []
 
 
