@@ -55,7 +55,7 @@ def set_up_inventory(lifecycle: Lifecycle, owner: DepartmentContext) -> None:
         health.inventory_checks = checks  # reading the changes may outlast `doctor`'s timeout
         for each in lost_changes:
             checks.extend(_check_changes(each.department, await each.list_pending()))
-        if not checks:
+        if all(check.name != "department" for check in checks):
             text = LocalizedText("its keys, nodes, datasets and applications match the ledger")
             checks.append(HealthCheck("department", "ok", text))
 
@@ -211,7 +211,7 @@ def _check_applications(department: DepartmentContext) -> Iterator[HealthCheck]:
         is_served = dataset and dataset.status == "offered" and dataset.offer.delivery == "nodes"
         if is_served and find_grant_status_refusal(grant, time_ms=now_ms) is None:
             granted.update(grant.request.applications)
-    missing = sorted(granted - {token.application for token in department.tokens.all()})
+    missing = sorted(granted - department.tokens.list_applications())
     if missing:
         text = LocalizedText(
             "applications of %(who)s have a grant, but no token: %(names)s",

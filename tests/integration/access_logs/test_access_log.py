@@ -4,7 +4,8 @@ import asyncio
 import threading
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
+from unittest.mock import Mock
 
 import httpx2
 import msgspec
@@ -17,11 +18,12 @@ from support.requirements import needs_tool
 from support.residents import ADA, BEN, CLEO
 from support.runbook_commands import code_blocks, page_section
 from support.shown_output import assert_shows
-from support.subject_portal import TOKEN, enable_portal, fetch_access_log
+from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_log
 from support.terminal import Terminal
 from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
+from common.error_codes import ERROR_CODES
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, GrantDecision, get_grant
 from contracts.membership import AddIssuer, RetireDepartment
@@ -29,6 +31,7 @@ from contracts.state import View, consumer_grants_list
 from contracts.usage_index_proofs import VerifiableAccessLog
 from node.admin.dev import YEAR_MS, _submit
 from node.admin.server.app import make_app
+from node.errors import Unavailable
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
@@ -37,8 +40,14 @@ from node.system import lookup_rate_limiter
 from node.system.threads import Abandoned
 from node.web.handlers import my_data
 from node.web.handlers.disconnects import cancel_on_disconnect
+from node.web.handlers.my_data_failures import EXPLANATIONS, explain_failure
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
+from node.web.handlers.schemas.my_data import (
+    AccessLogRequest,
+    FailureCause,
+    MissingView,
+    ProviderView,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
@@ -208,7 +217,7 @@ def test_unavailable_refusing_or_retired_provider_is_reported(
         with monkeypatch.context() as broken:
             broken.setattr(my_data, "PROVIDER_TIMEOUT_S", 0.5)
             broken.setitem(network._handlers, "exchange", _never_respond)  # type: ignore[index]
-            assert await missing() == "provider-unavailable"
+            assert await missing() == "deadline-exceeded"
         access = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", "registry")
         assert access is not None
         revoked = GrantDecision(access.grant_id, "no time for people")
@@ -220,6 +229,48 @@ def test_unavailable_refusing_or_retired_provider_is_reported(
         assert await missing() == "department-retired"
 
     run(tmp_path, scenario, settings=EVERY_SECOND, others=("tax-office", "trade"))
+
+
+def test_only_unreachable_provider_is_said_not_to_respond(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    codes = [code for each in EXPLANATIONS.values() for code in each.codes]
+    assert len(codes) == len(set(codes)) and set(codes) <= set(ERROR_CODES)
+    silent = [code for code in ERROR_CODES if explain_failure(code, "").cause == "unreachable"]
+    assert silent == ["provider-unavailable"]
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        browsers = Browsers(pair, monkeypatch)
+
+        async def read_notice() -> str:
+            async with browsers.sign_in(ADA) as browser:
+                page = (await browser.get("/my-data")).text
+            return page.split("<b>incomplete</b>.</h2>")[1].split("</div>")[0]
+
+        with monkeypatch.context() as patch:
+            patch.setattr(my_data, "latest_portal_grant", lambda *_: None)
+            assert "no permission" in await read_notice()
+        with monkeypatch.context() as patch:
+            rebuilding = Mock(side_effect=Unavailable("this node is building its usage index"))
+            patch.setattr(pair.provider.usage_indexer.publisher, "open_published", rebuilding)
+            assert "is not ready" in await read_notice()
+            [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
+            assert provider.missing is not None and "is running" in provider.missing.detail
+        notices = set()
+        for cause in get_args(FailureCause):
+            code = next(iter(EXPLANATIONS[cause].codes), "invented")
+            monkeypatch.setattr(
+                pair.consumer.consumer, "exchange", Mock(side_effect=ExchangeRefused(code, ""))
+            )
+            notice = await read_notice()
+            assert ("did not respond" in notice) == (cause == "unreachable")
+            notices.add(notice)
+        assert len(notices) == len(EXPLANATIONS)
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
 def test_oversized_response_is_rejected_before_reading(
