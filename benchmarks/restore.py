@@ -9,10 +9,11 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 from support.aged_consortium import AgedConsortium, build_aged_consortium
-from support.aged_history import ADA, BEN, CONSUMER, PROVIDER, RECOUNTER, Plan
+from support.aged_history import ADA, CONSUMER, PROVIDER, RECOUNTER, Plan, format_resident
 from support.cluster import build_command
 from support.in_process_cluster import get_recovery_key
 from support.proposals import pass_proposal
@@ -28,6 +29,9 @@ TIMEOUT_S = 1800
 POLL_S = 0.5
 """Each request for My data is an exchange, which takes CPU time from the restored node."""
 
+_residents = map(format_resident, count())
+"""A new resident for each request, because the portal limits the requests per person."""
+
 
 def restore(directory: Path, settings: Settings, *_: object) -> Iterator[Figures]:
     """From `restore` to a working My data page, with and without a copy of the ledger."""
@@ -37,10 +41,9 @@ def restore(directory: Path, settings: Settings, *_: object) -> Iterator[Figures
     backup.parent.mkdir()
     with aged.run():
         yield _measure_backup(aged, backup)
-        # Each restore is about another person, so that no cache at the portal helps.
-        copied_s = _measure_restore(aged, backup, person=ADA)
+        copied_s = _measure_restore(aged, backup)
         yield {f"with a copy: {step}, s": time_s for step, time_s in copied_s.items()}
-        replayed_s = _measure_restore(aged, backup, "--no-ledger-copy", person=BEN)
+        replayed_s = _measure_restore(aged, backup, "--no-ledger-copy")
         yield {f"without a copy: {step}, s": time_s for step, time_s in replayed_s.items()}
     yield {f"{step}: with a copy ÷ without": copied_s[step] / replayed_s[step] for step in copied_s}
 
@@ -58,7 +61,7 @@ def _measure_backup(aged: AgedConsortium, backup: Path) -> Figures:
     }
 
 
-def _measure_restore(aged: AgedConsortium, backup: Path, *options: str, person: str) -> Figures:
+def _measure_restore(aged: AgedConsortium, backup: Path, *options: str) -> Figures:
     """Replace the provider's node. Return the seconds from the start to the end of each step."""
     cluster, node = aged.cluster, aged.cluster[PROVIDER]
     node_id = node.client("operator").get("/v1/status")["node_id"]
@@ -80,23 +83,23 @@ def _measure_restore(aged: AgedConsortium, backup: Path, *options: str, person: 
     times_s["node ready"] = time.monotonic() - started_s
 
     newest, *older = reversed(aged.history.plan.periods)
-    _wait_for_page(aged, person, newest)
+    _wait_for_page(aged, newest)
     times_s["My data, newest quarter"] = time.monotonic() - started_s
     for period in older:
-        _wait_for_page(aged, person, period)
+        _wait_for_page(aged, period)
     times_s["My data, all quarters"] = time.monotonic() - started_s
 
-    if aged.fetch_accesses(person) != aged.history.list_visible_accesses(person):
+    if aged.fetch_accesses(ADA) != aged.history.list_visible_accesses(ADA):
         raise RuntimeError("the restored node's access log differs from the history")
     return times_s
 
 
-def _wait_for_page(aged: AgedConsortium, person: str, period: int) -> None:
+def _wait_for_page(aged: AgedConsortium, period: int) -> None:
     deadline_s = time.monotonic() + TIMEOUT_S
     while True:
-        log = aged.fetch_access_log(person, period=period)
+        log = aged.fetch_access_log(next(_residents), period=period)
         [provider] = log["providers"]
-        if log["entries"] and provider["missing"] is None:
+        if provider["index"] and provider["missing"] is None:
             return
         if time.monotonic() > deadline_s:
             raise RuntimeError(f"the access log is still incomplete: {provider}")

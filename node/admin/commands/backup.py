@@ -30,12 +30,16 @@ from node.replication.credentials.identity import enrolment_path, load_genesis
 if TYPE_CHECKING:
     from node.admin.backup import Backup
 
+_copy_directory_option = ledger_copy_option(
+    "Where the ledger copy is kept. Default: FILE's directory.", envvar="CONCORDAT_LEDGER_COPY"
+)
+
 
 @click.command()
 @config_option
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--verify", is_flag=True, help="Verify an existing FILE with the recovery key.")
-@ledger_copy_option("Where the ledger copy is kept. Default: FILE's directory.")
+@_copy_directory_option
 @click.option("--no-ledger-copy", is_flag=True, help="Write or verify only FILE.")
 @click.option(
     "--ledger-copy-max-age",
@@ -125,7 +129,7 @@ def backup_key(config_path: Path) -> None:
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--rpc-address", help="host:port for peers; default: the old node's.")
 @click.option("--outside", is_flag=True, help="Also restore missing files outside DIRECTORY.")
-@ledger_copy_option("Where the ledger copy is kept. Default: FILE's directory.")
+@_copy_directory_option
 @click.option(
     "--no-ledger-copy", is_flag=True, help="Replay the ledger instead. Use this after a break-in."
 )

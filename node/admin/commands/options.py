@@ -76,10 +76,19 @@ def pkcs11_option(default: str) -> Callable[[Callable[..., Any]], Callable[..., 
     )
 
 
-def ledger_copy_option(help_text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def ledger_copy_option(
+    help_text: str, *, envvar: str | None = None
+) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return the option `--ledger-copy`, which sets the parameter `copy_directory`."""
     directory = click.Path(path_type=Path, file_okay=False, readable=False)
-    return click.option("--ledger-copy", "copy_directory", type=directory, help=help_text)
+    return click.option(
+        "--ledger-copy",
+        "copy_directory",
+        type=directory,
+        envvar=envvar,
+        show_envvar=True,
+        help=help_text,
+    )
 
 
 def handle_errors(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -18,7 +18,6 @@ from support.paths import PROJECT
 from support.requirements import needs_file
 
 from ledger.errors import LedgerError
-from node.admin.age import MAGIC
 from node.errors import NodeError
 
 pytestmark = pytest.mark.interop
@@ -142,9 +141,15 @@ def test_backup_is_replaced_only_when_it_is_due(node_directory: Path) -> None:
     assert target.read_bytes() != first
 
 
-def test_failed_copy_is_reported_until_the_next_backup(node_directory: Path) -> None:
-    (node_directory / "housing.backup").write_bytes(MAGIC)
-    errors = {"housing": "no space for the copy"}
+def test_failed_copy_is_reported_until_the_next_backup(
+    node_directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    volume = node_directory / "copy-volume"
+    monkeypatch.setenv("CONCORDAT_LEDGER_COPY", str(volume))
+    errors = BACKUP["back_up"](node_directory, {}, due_s=0)
+    assert f"{volume} is missing" in errors["housing"]
+    assert (node_directory / "housing.backup").exists()
+    volume.mkdir()
     assert BACKUP["back_up"](node_directory, errors, due_s=0) == errors
     assert BACKUP["back_up"](node_directory, errors, due_s=time.time()) == {}
 

@@ -327,7 +327,9 @@ def test_lost_volumes_are_restored(city: HelmConsortium) -> None:
     housing.wait_in_setup("no node yet")
 
     restore = page_section("Restore a lost volume", guide="kubernetes.md")
-    assert "propose replace-node housing" in city.follow(restore, city.recovery_key)
+    output = city.follow(restore, city.recovery_key)
+    assert "/var/lib/ledger-copy/housing.ledger-copy  installed" in output
+    assert "propose replace-node housing" in output
     city.admit(housing, "replace-node --votes housing")
     city.cluster.wait_for(lambda: city.look_up() is None, "a lookup at the restored node")
     assert "flats" in housing.run_as("steward", "dataset list"), "with the token from before"

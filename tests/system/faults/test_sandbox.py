@@ -173,7 +173,7 @@ def test_timer_backs_up_to_the_chosen_destination(machines: list[Machine]) -> No
         assert provider.run_unchecked(line).returncode == 0, provider.run(show_log)
     assert "/mnt/backups/parks.backup" in provider.run(show_log)
     backup = provider.root / "mnt/backups/parks.backup"
-    assert len(list(backup.parent.iterdir())) == 2, "the backup and the copy of the ledger"
+    assert backup.with_suffix(".ledger-copy").exists()
 
     backup.unlink()
     [interval] = code_blocks("Schedule backups", "ini")

@@ -22,6 +22,7 @@ HOUR_S = 3600
 POLL_S = 30
 RETRY_S = 600
 TIMEOUT_S = 6 * HOUR_S
+ERROR_CHARACTERS_MAX = 800  # an event is short, and the error follows any lines of progress
 
 
 def find_due_time_s(now_s: float, *, hour: int) -> float:
@@ -52,7 +53,7 @@ def back_up(backups: Path, errors: dict[str, str], *, due_s: float) -> dict[str,
             elif department in errors:
                 current[department] = errors[department]
         except subprocess.CalledProcessError as error:
-            current[department] = error.stderr.decode() or str(error)
+            current[department] = error.stderr.decode()[-ERROR_CHARACTERS_MAX:] or str(error)
         except (OSError, subprocess.TimeoutExpired) as error:
             current[department] = str(error)
     return current

@@ -181,7 +181,7 @@ def test_lost_volume_is_restored_from_the_backup(city: City, grant: str) -> None
     with housing.run_in_terminal(housing.adapt("concordat restore")) as terminal:
         terminal.expect("recovery key:")
         terminal.enter(housing.recovery_key)
-        terminal.finish()
+        assert "/mnt/backups/housing.ledger-copy  installed" in terminal.finish()
     housing.run("--detach")
     copy_source(housing)
     admit(city, housing, "replace-node --votes housing")
