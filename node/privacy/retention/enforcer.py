@@ -8,6 +8,7 @@ A restored vault stays locked until a sweep has seen the current ledger.
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from contracts.consortium import get_setting, is_retired
 from contracts.retention import (
@@ -19,6 +20,7 @@ from contracts.retention import (
 )
 from contracts.usage_index_proofs import iter_providers
 from ledger.codec import Format
+from node.errors import NodeError
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.vault import Vault
 from node.privacy.retention.vault_sweeper import VaultSweeper
@@ -87,6 +89,15 @@ class RetentionEnforcer:
         since_ms = now_ms if due_ms is None else min(now_ms, max(due_ms, self._on_time_until_ms))
         self._on_time_until_ms = since_ms
         return None if due_ms is None else since_ms
+
+    async def prepare_to_serve(self) -> None:
+        """Destroy what a restore has brought back, and then replace the outdated indexes."""
+        await in_thread(self._indexer.publisher.remove_superseded)
+        with suppress(NodeError):  # the background tasks try again, and report it
+            self._node.clock_guard.check()
+            if self._vault.restore_state.is_locked:
+                await self.poll()
+            await self._indexer.update_copied()
 
     async def run(self) -> None:
         """Call `poll` now and then periodically."""

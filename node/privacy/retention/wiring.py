@@ -25,5 +25,6 @@ def set_up_retention(
         indexer=indexer,
         clear_caches=(tag_keys.clear_cache, consumer.clear_tag_cache),
     )
+    lifecycle.node.catch_up.preparations.append(enforcer.prepare_to_serve)
     lifecycle.add_worker(enforcer.run)
     return enforcer

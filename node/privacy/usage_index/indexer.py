@@ -9,6 +9,7 @@
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import cache, partial
@@ -59,6 +60,9 @@ OUTDATED_REJECTIONS = ("invalid-index", "already-recounted")
 
 POLL_INTERVAL_S = 10.0
 """Interval at which the ledger is polled."""
+
+COPY_UPDATE_S = 30.0
+"""After this long, a restored node serves, and updates its other indexes in the background."""
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -116,6 +120,19 @@ class UsageIndexer:
             if await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
                 return None  # this node may be missing blocks
             return await self._run_jobs(await in_thread(self._list_jobs))
+
+    async def update_copied(self) -> None:
+        """Bring the indexes from a ledger copy up to date, at full speed and newest first."""
+        department, deadline_s = self._author.department, time.monotonic() + COPY_UPDATE_S
+        if not await in_thread(self._stores.list_ids, department):
+            return  # without a copy, this would only delay lookups
+        async with self._poll_lock:
+            jobs = await in_thread(self._list_jobs)
+            for period in reversed(await in_thread(self.publisher.list_outdated)):
+                key = (department, period.number)
+                if key in jobs and time.monotonic() < deadline_s:
+                    with self._builder.unthrottled():
+                        await self._run_jobs({key: jobs[key]})
 
     def _list_jobs(self) -> _Jobs:
         """Return the work that is due, starting with the department's current index. Blocking."""

@@ -19,6 +19,7 @@ from node.gateway.exchange.vault import Vault
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.privacy.usage_index.tree import get_index_summary, has_staged
+from node.replication.replica.errors import StoreCorrupt
 from node.replication.runtime.node import Node
 from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
@@ -234,6 +235,15 @@ class IndexPublisher:
                     missing.append(period)
         return missing
 
+    def list_outdated(self) -> list[Period]:
+        """Return the periods whose latest index is in no store, oldest first. Blocking."""
+        outdated = []
+        for period in get_provider_periods(self._node.view(), self._department).retained.values():
+            stores = self._stores.list_ids(self._department, period.number)
+            if period.indexed_until_ms and not any(self._matches(each, period) for each in stores):
+                outdated.append(period)
+        return outdated
+
     def _match_published(self, period: int, get: Get) -> PublishedIndex | None:
         if has_staged(get):
             return None
@@ -257,6 +267,20 @@ class IndexPublisher:
         has_left = is_retired(view, self._department)
         for store_id in store_ids:
             if store_id.period not in retained or (has_left and store_id.is_expired(view)):
+                self._remove(store_id)
+
+    def remove_superseded(self) -> None:
+        """Remove the stores with expired tags that a ledger copy has brought back. Blocking.
+
+        As on any node, a period's latest index stays until its replacement is published.
+        """
+        view = self._node.view()
+        for store_id in self._stores.list_ids(self._department):
+            if store_id.is_expired(view):
+                period = get_period(view, self._department, store_id.period)
+                with suppress(StoreCorrupt):
+                    if period is not None and self._matches(store_id, period):
+                        continue
                 self._remove(store_id)
 
     def _remove(self, store_id: StoreId) -> None:

@@ -8,7 +8,7 @@ quorum still serves reads.
 import asyncio
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from node.errors import LocalizedText
@@ -26,6 +26,7 @@ class CatchUp:
     Attributes:
         completed: Set once the node has caught up for the first time, in any run.
         blocks_behind: Blocks that other nodes have reported, and this one lacks.
+        preparations: Awaited in order once a new node has the whole ledger, before it serves.
     """
 
     def __init__(self, *, is_completed: bool, clock: Callable[[], float] = time.monotonic) -> None:
@@ -33,6 +34,7 @@ class CatchUp:
         if is_completed:
             self.completed.set()
         self.blocks_behind = 0
+        self.preparations: list[Callable[[], Awaitable[None]]] = []
         self._height = 0
         self._clock = clock
         self._started_s = clock()

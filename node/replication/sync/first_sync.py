@@ -40,6 +40,8 @@ async def complete_first_sync(node: Node) -> None:
             elif not await anchor.update():
                 await asyncio.sleep(ANCHOR_RETRY_S)
             else:
+                for prepare in node.catch_up.preparations:
+                    await prepare()
                 node.mark_caught_up()
     log.info("caught up with the ledger", height=node.events.height)
 

@@ -17,6 +17,7 @@ import pytest
 from support.aged_consortium import build_aged_consortium
 from support.aged_history import PROVIDER, RECOUNTER, Plan
 from support.in_process_cluster import get_recovery_key
+from support.runbook_commands import page_section
 
 from common import leveldb
 from ledger import store_keys
@@ -286,7 +287,8 @@ def test_replaced_identity_adopts_its_store_and_keeps_the_original() -> None:
 
 
 def test_nothing_is_reused_after_a_break_in() -> None:
-    run_ok("replace-identity", "--force", "--no-ledger-copy", *CONFIG)
+    [command] = page_section("Break-in")
+    run_ok(*command.split()[1:], *CONFIG)
     restore("--no-ledger-copy")
     for node in (OLD, NEW):
         assert not (node / "data").exists() and not read_indexes(node)
