@@ -73,6 +73,7 @@ CERTIFICATE_TIMEOUT_S = 15.0
 """How long a copy waits for its last block to be certified. That outlasts an election."""
 
 _CERTIFICATE_POLL_S = 0.25
+_DOCTOR_REMEDY = "Run `concordat-node doctor`, and follow its advice."
 _MANIFEST = "ledger-copy.json"
 _MANIFEST_BYTES_MAX = 4096
 _STORE_MEMBER = re.compile(
@@ -149,7 +150,8 @@ def refresh_copy(
         with suppress(OSError):
             (spool / COPY_FAILED_FILE).touch(mode=0o600)
         message = f"the backup is complete, but the ledger copy was not refreshed: {error}"
-        raise NodeError(message, remedy=error.remedy) from None
+        remedy = _DOCTOR_REMEDY if isinstance(error, AdoptionRefused) else error.remedy
+        raise NodeError(message, remedy=remedy) from None
     (spool / COPY_FAILED_FILE).unlink(missing_ok=True)
     return outcome
 

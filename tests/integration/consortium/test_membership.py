@@ -261,7 +261,7 @@ def test_new_nodes_learn_of_admission_after_all_genesis_nodes_are_replaced(
     )
     tourism.stop()
     subprocess.run(
-        build_command("concordat-node", "restore", file, str(new)),
+        build_command("concordat-node", "restore", file, str(new), "--no-ledger-copy"),
         input=get_recovery_key("tourism").format_for_paper().encode(),
         check=True,
     )

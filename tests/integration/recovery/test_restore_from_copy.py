@@ -120,7 +120,10 @@ def assert_pages_work(aged: AgedConsortium) -> None:
                     if others != unvisited:
                         links.append(link)
                         unvisited = others
-    assert len(unvisited) < len(PAGES) / 2, unvisited
+            for path in (page.path for page in PAGES if role in (page.roles or ())):
+                if "{" not in path and compile_path(path)[0] in unvisited:  # it may need a form
+                    assert browser.get(path).status_code < 500, path
+    assert not any(each.match(oldest_grant) for each in unvisited), "the links were followed"
 
 
 def assert_clients_work(aged: AgedConsortium) -> None:
@@ -132,7 +135,7 @@ def assert_clients_work(aged: AgedConsortium) -> None:
         client.check_proof(client.prove_grant(history.grants[0].hex()))
     consent = history.consents.pop(-1)
     assert aged.look_up(history.consent_grant, consent.person)["rows"]
-    path = f"/v1/consents/{consent.consent_id.hex()}/withdraw"
+    path = f"/v1/my-data/consents/{consent.consent_id.hex()}/withdraw"
     aged.cluster[CONSUMER].client("portal").post(
         path, {"id_token": id_tokens.token(consent.person)}
     )

@@ -14,6 +14,7 @@ from typing import Any
 
 import pyrage
 import pytest
+from click.testing import CliRunner
 from support.aged_consortium import build_aged_consortium
 from support.aged_history import PROVIDER, RECOUNTER, Plan
 from support.in_process_cluster import get_recovery_key
@@ -23,14 +24,13 @@ from common import leveldb
 from ledger import store_keys
 from node.admin import archive, ledger_copy, progress
 from node.admin.backup_key import AuthenticatedFile, BackupKey
+from node.admin.commands import main
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.replication.credentials.identity import mark_keys_disabled
 from node.web.health.checks import run_local_checks
 from node.web.statistics.database import open_database
 from node.web.statistics.updater import DATABASE_FILE
-
-from .test_backup import run_failing, run_ok
 
 KEY = get_recovery_key(PROVIDER)
 KEY_TEXT = KEY.format_for_paper()
@@ -40,6 +40,18 @@ CONFIG = ("--config", OLD / "node.toml")
 BACK_UP = ("backup", BACKUP, *CONFIG)
 REFRESH = (*BACK_UP, "--ledger-copy-max-age", 0)
 PROMISE = store_keys.promise_key(bytes(32))
+
+
+def run_ok(*arguments: object, stdin: str = KEY_TEXT) -> str:
+    result = CliRunner().invoke(main, list(map(str, arguments)), input=stdin)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def run_failing(*arguments: object) -> str:
+    result = CliRunner().invoke(main, list(map(str, arguments)), input=KEY_TEXT)
+    assert result.exit_code == 1 and "what to do" in result.output, result.output
+    return result.output
 
 
 def edit_store(node: Path, changes: dict[bytes, bytes | None]) -> None:
@@ -73,7 +85,7 @@ def flip_byte(path: Path) -> None:
 
 
 def restore(*options: object) -> str:
-    return run_ok("restore", BACKUP, NEW, *options, stdin=KEY_TEXT)
+    return run_ok("restore", BACKUP, NEW, *options)
 
 
 def get_backup_check() -> str:
@@ -102,7 +114,7 @@ def test_restore_installs_the_ledger_and_only_the_own_indexes() -> None:
     own = read_indexes(OLD)
     shutil.copytree(OLD / "spool/uses" / min(own), OLD / f"spool/uses/{RECOUNTER}@1@1")
     run_ok(*REFRESH)
-    assert "verified, up to block" in run_ok("backup", "--verify", BACKUP, stdin=KEY_TEXT)
+    assert "verified, up to block" in run_ok("backup", "--verify", BACKUP)
     assert "installed, up to block" in restore()
     assert_adopted(NEW / "data", OLD / "data")
     assert read_indexes(NEW) == own
@@ -174,7 +186,7 @@ def test_restore_replays_instead_of_using_a_bad_copy(reason: str) -> None:
 
 def test_verify_fails_for_a_damaged_copy() -> None:
     flip_byte(COPY)
-    assert str(COPY) in run_failing("backup", "--verify", BACKUP, stdin=KEY_TEXT)
+    assert str(COPY) in run_failing("backup", "--verify", BACKUP)
 
 
 UNSOUND_STORES: dict[str, Callable[[], object]] = {
@@ -270,7 +282,7 @@ def test_joining_node_accepts_only_its_departments_copy(department: str) -> None
     COPY.rename(COPY.with_stem(department))
     names = ("--department", department, "--title", "A Title", "--rpc-address", "localhost:7400")
     options = ("--join", OLD / "genesis.json", "--ledger-copy", COPY.parent)
-    shown = run_ok("init", NEW, *names, *options, stdin=KEY_TEXT)
+    shown = run_ok("init", NEW, *names, *options)
     if department == PROVIDER:
         assert_adopted(NEW / "data", OLD / "data")
         assert read_indexes(NEW) == read_indexes(OLD)
