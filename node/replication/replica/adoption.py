@@ -4,7 +4,8 @@
    the copy was taken, and would break them (`rollback_guard`). A new one has made none.
 2. Executed blocks are committed, so they stay even if their certificate is not in the copy. Raft
    entries after them may have been overwritten since, so the log restarts at the last block.
-3. The new node signs only later blocks, because it was not a member before.
+3. The new node signs only later blocks, because it was not a member before. Like any new node, it
+   starts in term 0, and learns the current term together with the consents that prove it.
 4. Evidence stays. It consists of other nodes' signatures, and is valid whoever holds it.
 5. A copy is refused if the consortium is known to have continued from different blocks. One of
    another ledger, such as the ledger before a disaster recovery, is refused by `Chain`.
@@ -14,7 +15,7 @@ from typing import Protocol
 
 import msgspec
 
-from consensus import HardState, LogPosition
+from consensus import LogPosition
 from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.blocks import parse_block_header
@@ -80,8 +81,6 @@ def adopt_store(store: WritableStore) -> None:
         header = parse_block_header(store_keys.read_leaf(store.get, tip.tree_size - 1))
         # The term is the tip's and not the header's, because a successor ledger restarts at 0.
         log_start = LogPosition(tip.height, tip.term, header.entry_hash)
-        hard_state = HardState(tip.term, None, tip.height)
         buffer.put(store_keys.FIRST_ENTRY_MARK, msgspec.msgpack.encode(log_start))
-        buffer.put(store_keys.HARD_STATE_MARK, msgspec.msgpack.encode(hard_state))
         buffer.put(store_keys.SIGNED_MARK, tip.height.to_bytes(8, "big"))
-    store.write(buffer.take_batch(term=tip.term, vote=None, signed_height=tip.height))
+    store.write(buffer.take_batch(term=0, vote=None, signed_height=tip.height))

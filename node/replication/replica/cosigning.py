@@ -233,7 +233,7 @@ class Cosigner:
         if block.changes_voters:
             self._voter_changes.append(height)
         if len(self._uncertified) > SIGNATURES_PER_NODE_MAX:
-            del self._uncertified[self._lowest_evictable(self._uncertified)]
+            del self._uncertified[self._lowest_evictable()]
         for node_id, by_height in self._signatures.items():
             tracked = by_height.get(height)
             if tracked is not None and tracked.checkpoint != block.checkpoint:
@@ -349,7 +349,11 @@ class Cosigner:
             return 0
         local = self._local_checkpoint(certificate.height)
         if certificate.height > self.certified_height or certificate.checkpoint != local:
-            self._queue_relayed(sender, signatures_in(certificate, members))
+            # The voters of an old block may have left by the time this node needs its certificate.
+            block = self._uncertified.get(Height(certificate.height))
+            voter_sets = () if block is None else block.required_sets
+            signers = sorted(set(members).union(*voter_sets))
+            self._queue_relayed(sender, signatures_in(certificate, signers))
         return certificate.height
 
     def _queue_relayed(self, peer: NodeId, signatures: Sequence[NodeSignature]) -> None:
@@ -381,10 +385,13 @@ class Cosigner:
                 del by_height[oldest]
         return tracked
 
-    def _lowest_evictable(self, heights: Iterable[Height]) -> Height:
-        """Return the lowest of two or more heights that a later certificate covers (rules 3, 4)."""
-        change = self.uncertified_change()
-        return min(height for height in heights if height != change)
+    def _lowest_evictable(self) -> Height:
+        """Return the lowest uncertified height that a later certificate covers (rules 3, 4).
+
+        If all of them change the voters, return the one that is needed last.
+        """
+        covered = (height for height in self._uncertified if height not in self._voter_changes)
+        return next(covered, None) or self._voter_changes[-1]
 
     def _add_conflicting(self, node_id: NodeId, signed: SignedCheckpoint) -> None:
         by_height = self._conflicting.setdefault(node_id, {})

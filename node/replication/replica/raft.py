@@ -17,7 +17,7 @@ from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
-from ledger.types import NodeId
+from ledger.types import Height, NodeId
 from node.replication.replica.chain import Chain
 from node.replication.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigner
 from node.replication.replica.errors import StoreCorrupt
@@ -252,7 +252,10 @@ class NodeProposals:
 
 
 RECENT_BLOCKS = 1_000
-"""How far a node's latest signed checkpoint may lag the tip for it to count as caught up."""
+"""Blocks by which a node may lag the tip to count as ready for a voter change."""
+
+CAUGHT_UP_LAG_MS_MAX = 10_000
+"""Ledger time by which a learner may lag the tip when it is promoted."""
 
 
 class Proposer:
@@ -404,6 +407,8 @@ class Proposer:
             return None
         if step.action == "leave-joint":
             return step if self._cosigner.uncertified_change() is None else None
+        if self._awaits_learners(step):
+            return None
         recent = self._chain.tip.height - RECENT_BLOCKS
         ready = sum(
             self._is_responsive(node) and self._cosigner.has_signed(node, since=recent)
@@ -413,6 +418,32 @@ class Proposer:
             len(step.incoming), byzantine_voters=self._chain.byzantine_voters
         )
         return step if ready >= needed else None
+
+    def _awaits_learners(self, step: ConfigChange) -> bool:
+        """Return True if the change would promote a learner that has not caught up.
+
+        Each retired voter may be replaced by such a learner. Its key may be lost or stolen, so its
+        vote must not outlast a replay of the ledger.
+        """
+        active = consortium.get_active_nodes(self._chain.view)
+        retired = [node for node in step.voters if node not in active]
+        learners = [node for node in step.incoming if node not in step.voters]
+        behind = [node for node in learners if not self._has_caught_up(node)]
+        return len(behind) > len(retired)
+
+    def _has_caught_up(self, node: NodeId) -> bool:
+        """Return True if a learner is responsive and lacks only the most recent blocks.
+
+        This goes by its acknowledgements, because a lost signature is not repeated while the ledger
+        is idle. Block sync acknowledges a block only after executing it.
+        """
+        tip, progress = self._chain.tip, self._raft.progress(node)
+        if progress is None or not self._is_responsive(node):
+            return False
+        if progress.match < tip.height - RECENT_BLOCKS:
+            return False
+        first_missing = self._chain.header(Height(min(progress.match + 1, tip.height)))
+        return tip.time_ms - first_missing.time_ms <= CAUGHT_UP_LAG_MS_MAX
 
     def _is_responsive(self, node: NodeId) -> bool:
         """Return True for this node, and for a follower in this term that responded recently.

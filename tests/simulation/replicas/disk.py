@@ -120,6 +120,12 @@ class Disk:
         keys = {prefix: dict(prefix_keys) for prefix, prefix_keys in self.keys.items()}
         return replace(self, values=dict(self.values), keys=keys, corrupt=set(), misdirected={})
 
+    def copy_store(self) -> "Disk":
+        """Return a healthy disk with a copy of the store, but not of the watermark."""
+        disk = Disk(batch_number=self.batch_number - 1)
+        disk._apply(ports.Batch(self.batch_number, self.values, (), EMPTY_WATERMARK))
+        return disk
+
     def entry_hash(self, index: int) -> bytes | None:
         """Return the hash of the stored Raft entry at an index, or None."""
         value = self.values.get(store_keys.entry_key(index))
@@ -147,8 +153,8 @@ class Disk:
         hard_state = batch.puts.get(store_keys.HARD_STATE_MARK)
         if hard_state is not None:
             self.hard_state = _HARD_STATE.decode(hard_state)
+        elif store_keys.HARD_STATE_MARK in batch.deletes:
+            self.hard_state = HardState()
         tip = batch.puts.get(store_keys.TIP_MARK)
         if tip is not None:
             self.tip_height = msgspec.msgpack.decode(tip)[0]
-        elif store_keys.TIP_MARK in batch.deletes:
-            self.tip_height = 0

@@ -1,8 +1,8 @@
 """Membership changes that departments decide through the ledger's own governance contracts.
 
 Departments submit proposals and ballots to random nodes until each proposal is decided. New nodes
-start before they are admitted. Every possible outcome leaves a live quorum in each voter set
-(`voter_tracker`).
+start before they are admitted, most of them from a copy of a store (`restores`). Every possible
+outcome leaves a live quorum in each voter set (`voter_tracker`).
 """
 
 from collections import Counter
@@ -26,6 +26,7 @@ from ledger.genesis import SignedEnrolment
 from node.replication.replica.replica import Replica
 from simulation.replicas.clients import Clients
 from simulation.replicas.keys import consortium, record_signer
+from simulation.replicas.restores import StoreCopies
 from simulation.replicas.voter_tracker import Change
 from simulation.replicas.world import World
 
@@ -68,6 +69,7 @@ class Governance:
     def __init__(self, world: World, clients: Clients) -> None:
         self._world = world
         self._clients = clients
+        self._copies = StoreCopies(world)
         self._undecided: dict[bytes, PendingProposal] = {}
         self._numbers: Counter[str] = Counter()
         self._submitted_count = 0
@@ -90,7 +92,8 @@ class Governance:
                 self._world.count("membership-proposal")
 
     def govern(self) -> None:
-        """Poll the ledger, resubmit lost proposals and cast missing ballots."""
+        """Copy a store, poll the ledger, resubmit lost proposals and cast missing ballots."""
+        self._copies.take()
         replica = self._most_advanced_replica()
         if replica is None:
             return
@@ -191,7 +194,7 @@ class Governance:
             return None
         self._numbers[department] += 1
         number = self._numbers[department]
-        node = world.join(department, number)
+        node = self._copies.start_node(department, number)
         genesis = world.consortium.genesis_file.genesis
         signed = enrolment(len(genesis.departments), len(genesis.voters), department, number)
         return node, signed

@@ -24,6 +24,7 @@
 | in-flight and uncommitted entries are bounded                | `_check_progress`        |
 | a leader proposes nothing during a leadership transfer       | `_check_transfer`        |
 | the state behind a message is durable before it is sent      | `on_send`                |
+| a node's votes and signatures are its own, even from a copy  | `on_start`, `on_send`    |
 | a rolled-back node does not participate                      | `on_send`                |
 | a voter has its acknowledged entries, or their replacements  | `_check_acknowledged`    |
 | a pre-vote request changes no state (thesis §9.6)            | `after_receive`          |
@@ -168,6 +169,8 @@ class InvariantChecker:
         observed.role, observed.term, observed.fingerprint = raft.role, raft.term, ()
         assert raft.term == disk.hard_state.term, "a restart changed the term"
         assert raft.vote == disk.hard_state.vote, "a restart changed the vote"
+        if raft.vote is not None:
+            assert (node, raft.term) in self.votes, "a node starts with a vote that it never cast"
         assert raft.commit_index >= disk.hard_state.commit, "a restart lost the commit index"
         observed.commit, observed.height = raft.commit_index, disk.tip_height
         observed.stable = raft.stable_index
@@ -496,6 +499,10 @@ class InvariantChecker:
                 assert disk.hard_state.term >= message.term, "leading before the term is durable"
             case Cosignatures():
                 disk = self._disks[node]
+                for signed in message.checkpoints:
+                    assert (node, signed.height) in self.signed_checkpoints, (
+                        "a node sends a signature that it never made"
+                    )
                 top = max(signed.height for signed in message.checkpoints)
                 assert top <= disk.tip_height, "signature sent before its block was durable"
                 signed_mark = disk.values.get(store_keys.SIGNED_MARK, b"")

@@ -285,15 +285,17 @@ def liveness_phase(world: World, clients: Clients) -> None:
     def answered() -> int:
         return len(world.history.acknowledged) + len(world.history.refused)
 
+    def has_final_voters() -> bool:
+        tracker = world.voter_tracker
+        return tracker.has_reached_target or tracker.awaits_absent_learners(healed)
+
     # Small limits admit only a few records at a time, so the deadline restarts on any progress.
     within_ms = CONVERGENCE_TIMEOUTS * timeout_ms
-    while answered() < len(clients.sent) or not world.voter_tracker.has_reached_target:
-        before = answered(), world.voter_tracker.has_reached_target
+    while answered() < len(clients.sent) or not has_final_voters():
+        before = answered(), has_final_voters()
         progressed = world.run(
             max(started_ms, world.now_ms) + within_ms,
-            stop=lambda before=before: (
-                (answered(), world.voter_tracker.has_reached_target) != before
-            ),
+            stop=lambda before=before: (answered(), has_final_voters()) != before,
         )
         assert progressed, "records or ballots wait for too long"
     # The last ballot may have admitted a node that is only now syncing from the first block.
@@ -364,6 +366,8 @@ def has_converged(world: World, nodes: list[bytes]) -> bool:
         node for node in nodes if node in world.voter_tracker.members and world.is_viable(node)
     ]
     gone = [node for node in nodes if world.voter_tracker.has_left(node)]
+    if world.voter_tracker.awaits_absent_learners(members):
+        gone = [node for node in gone if node not in world.voter_tracker.in_force[0]]
     heights = {world.processes[node].replica.durable_height for node in members}
     certified = {world.certified[node] for node in members}
     return (

@@ -14,6 +14,7 @@ from simulation.replicas.hostile import ATTACKS
 from simulation.replicas.keyring import ROTATIONS
 from simulation.replicas.options import KINDS, Options
 from simulation.replicas.randomness import RandomSource, Trace
+from simulation.replicas.restores import RESTORES
 from simulation.replicas.runs import STEPS, Result, run_simulation
 
 TRACE_DIR = PROJECT / ".simulator"
@@ -53,6 +54,7 @@ MEMBERS = (
     "leader-left",
     "node-retired",
     "non-member-started",
+    *RESTORES,
 )
 """Outcomes of membership changes (`governance`)."""
 

@@ -472,7 +472,8 @@ def test_joint_configuration_waits_until_new_voters_have_signed() -> None:
     chain = world.processes[world.nodes[0]].replica.chain
     assert len(get_target_voters(chain.view)) == 7
     assert chain.tip.voters.incoming == () and len(chain.tip.voters.voters) == 3
-    world.join("health", 1)
+    for number in (1, 2, 3, 4):
+        world.join("health", number)
     assert world.run(
         world.now_ms + 60_000,
         stop=lambda: all(len(sets[0]) == 7 for sets in voters(world)),
@@ -482,24 +483,21 @@ def test_joint_configuration_waits_until_new_voters_have_signed() -> None:
 
 def test_joint_configuration_waits_for_certificate_quorum_of_new_voters() -> None:
     world = start_cluster(5, byzantine_voters=1)
-    enrolled = []
-    for number in (1, 2):
-        enrolment = joining_enrolment(world.consortium.ledger_id, "health", number)
-        decide(world, AdmitNode(enrolment.signed()))
-        enrolled.append(enrolment.enrolment.department.nodes[0].node_id)
-        world.disks[enrolled[-1]] = Disk()
-    decide(world, ChangeVoters(tuple(sorted(enrolled)), ()))
+    old = world.consortium.checkpoint_signer("health").public_key
+    enrolment = joining_enrolment(world.consortium.ledger_id, "health", 1)
+    new = world.join("health", 1, start=False)
+    decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
     world.run(world.now_ms + 10_000)
-    chain = world.processes[world.nodes[0]].replica.chain
-    assert len(get_target_voters(chain.view)) == 5
-    assert chain.tip.voters.incoming == (), "3 of 5 are a majority, and 4 have to sign"
-    world.join("health", 1)
+    chain = world.processes[old].replica.chain
+    assert new in get_target_voters(chain.view)
+    assert chain.tip.voters.incoming == (), "2 of 3 are a majority, and 3 have to sign"
+    world.start(new)
     assert world.run(
         world.now_ms + 60_000,
-        stop=lambda: all(len(sets[0]) == 5 for sets in voters(world)) and settled(world),
+        stop=lambda: all(new in sets[0] for sets in voters(world)) and settled(world),
     )
     world.run(world.now_ms + 1_000)
-    assert check_voter_certificates(world) >= 2 * 4
+    assert check_voter_certificates(world) >= 2 * 3
     check_agreement(world)
 
 

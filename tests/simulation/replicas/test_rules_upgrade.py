@@ -1,17 +1,18 @@
 """A rules upgrade under load, while some nodes run software that does not support it."""
 
 import pytest
-from support.factories import START_MS
+from support.factories import START_MS, joining_enrolment
 
 from contracts.consortium import NodeSupports, get_setting
 from contracts.governance import Ballot, Propose
-from contracts.membership import Action, ChangeSetting, UpgradeRules
+from contracts.membership import Action, AdmitNode, ChangeSetting, UpgradeRules
 from node.replication.replica.rollback_guard import ReplicaStatus
 from simulation.replicas.clients import dataset_record
 from simulation.replicas.clusters import leader
 from simulation.replicas.keys import consortium, record_signer
 from simulation.replicas.ledger_checks import check_acknowledged, check_agreement
 from simulation.replicas.options import Options
+from simulation.replicas.restores import restore
 from simulation.replicas.world import World
 from simulation.replicas.writes import settled
 
@@ -143,3 +144,26 @@ def test_outdated_nodes_halt_at_rules_upgrade_and_resume_once_updated(seed: int)
     assert len(world.history.acknowledged) > 50
     check_agreement(world)
     check_acknowledged(world, world.disks)
+
+
+@pytest.mark.slow
+def test_new_nodes_replay_across_rules_upgrade() -> None:
+    cluster = LoadedCluster(1, behind=1)
+    world = cluster.world
+    cluster.is_busy = False
+    cluster.decide(ChangeSetting("rules-notice-ms", 2_000))
+    copy = world.disks[world.nodes[0]].copy_store()
+    for node in sorted(set(world.nodes) - cluster.behind):
+        cluster.submit(world.department_of[node], "node.supports", NodeSupports(node, 2))
+    cluster.decide(UpgradeRules(2))
+    world.run(world.now_ms + 2_100)
+    for number in (1, 2):
+        enrolment = joining_enrolment(world.consortium.ledger_id, "health", number)
+        world.rules_versions[enrolment.enrolment.department.nodes[0].node_id] = 2
+        cluster.decide(AdmitNode(enrolment.signed()))
+
+    joined = world.join("health", 1), restore(world, "health", 2, copy)
+
+    assert world.run(world.now_ms + 60_000, stop=lambda: settled(world))
+    assert cluster.rules() == {2}
+    check_acknowledged(world, {node: world.disks[node] for node in joined})

@@ -138,6 +138,12 @@ class VoterTracker:
         """Return True if a node was a member and no longer is."""
         return node in self.ever_members and node not in self.members
 
+    def awaits_absent_learners(self, present: Iterable[bytes]) -> bool:
+        """Return True if the voter change would promote more absent nodes than it retires."""
+        voters, *incoming = self.in_force
+        absent = set(self.target).difference(voters, present)
+        return not incoming and len(absent) > sum(map(self.has_left, voters))
+
     @property
     def has_reached_target(self) -> bool:
         """True if the voters in force are the decided ones."""

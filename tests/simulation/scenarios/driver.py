@@ -195,7 +195,7 @@ class Driver:
         return self.raft.propose(data, changes_configuration=changes)
 
     def install(self, other: "Driver") -> bool:
-        """Install another node's state, as state sync would."""
+        """Install another node's state, as block sync would."""
         index = other.raft.applied_index
         if index == other.disk.start.index:
             point = other.disk.start

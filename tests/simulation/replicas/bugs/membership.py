@@ -116,6 +116,19 @@ MEMBERSHIP = (
         ),
         profile="failing disks",
     ),
+    *(
+        bug(
+            f"a restored node keeps the old identity's {what}",
+            "R36",
+            (
+                "node.replication.replica.adoption:adopt_store",
+                "in IDENTITY_PREFIXES:",
+                f"in sorted(set(IDENTITY_PREFIXES) - {{store_keys.{prefix}}}):",
+            ),
+            profile=PROFILE,
+        )
+        for what, prefix in (("vote", "HARD_STATE_MARK"), ("signatures", "OWN_SIGNATURE"))
+    ),
     bug(
         "a node retires before its removal is certified",
         "A11",

@@ -30,7 +30,8 @@ from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.replication import successor_ledger
-from node.replication.replica.errors import StoreCorrupt
+from node.replication.replica.adoption import adopt_store
+from node.replication.replica.errors import AdoptionRefused, StoreCorrupt
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.runtime.node import Node
 from node.replication.storage.leveldb import LedgerStore
@@ -176,6 +177,12 @@ def test_invalid_successor_genesis_is_rejected(tmp_path: Path) -> None:
     disaster_recovery.migrate(config, signed)
     with closing(LedgerStore(folder / "data")) as store:
         tip = parse_tip(store.get(store_keys.TIP_MARK) or b"")
+        log_start = store.get(store_keys.FIRST_ENTRY_MARK)
+        adopt_store(store)  # a copy from before the successor's first block is usable too
+        assert store.get(store_keys.FIRST_ENTRY_MARK) == log_start
+    (superseded,) = folder.glob("data*before-*")
+    with closing(LedgerStore(superseded)) as store, pytest.raises(AdoptionRefused):
+        adopt_store(store)
     assert tip.height == early.genesis.height < late.genesis.height
     assert certify_next_block(folder) > tip.height
 

@@ -8,14 +8,11 @@ import pytest
 from simulation.replicas.clusters import cluster
 from simulation.replicas.writes import write_and_wait
 
-from consensus import HardState
-from contracts.state_machine import parse_tip
 from ledger import store_keys
 from node.errors import NodeError
 from node.replication.replica.adoption import IDENTITY_PREFIXES, adopt_store
 from node.replication.replica.errors import AdoptionRefused
 from node.replication.replica.ports import Batch, Watermark
-from node.replication.replica.raft import read_hard_state
 from node.replication.storage.leveldb import LedgerStore, check_store
 
 UNUSED_WATERMARK = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
@@ -73,14 +70,11 @@ def test_adoption_keeps_the_ledger_and_removes_the_identity(
 ) -> None:
     put(store, {store_keys.KEY_DISABLED_MARK: status})
     ledger = read(store, LEDGER_PREFIXES)
-    tip = parse_tip(ledger[store_keys.TIP_MARK])
 
     adopt_store(store)
 
     assert read(store, LEDGER_PREFIXES) == ledger
     identity = read(store, IDENTITY_PREFIXES)
-    hard_state = read_hard_state(identity.pop(store_keys.HARD_STATE_MARK))
-    assert hard_state == HardState(tip.term, None, tip.height)
     assert set(identity) == {store_keys.FIRST_ENTRY_MARK, store_keys.SIGNED_MARK}
     check_store(UNUSED_WATERMARK, store)
 
