@@ -214,7 +214,8 @@ def test_maintenance_mode_drains_node(cluster: Cluster) -> None:
     output = run(build_command("concordat-node", "maintenance", "on", *config))
     assert "is drained" in output and cluster.leader() is not leader
     assert "maintenance off" in str(get_readiness(leader)["not_ready_reason"])
-    assert get_readiness(cluster.leader())["ready"]
+    others = [each for each in cluster.departments.values() if each is not leader]
+    wait_for(lambda: all(get_readiness(each)["ready"] for each in others), "the others to be ready")
     write(leader, range(1))
     run(build_command("concordat-node", "maintenance", "off", *config))
     wait_for(lambda: bool(get_readiness(leader)["ready"]), "the node to serve again")
