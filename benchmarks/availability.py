@@ -13,7 +13,12 @@ from benchmarks.figures import Situation
 from benchmarks.machine import Primitives
 from benchmarks.settings import Settings
 
-LONG_SCENARIOS = ("overloaded-register", "lookup-cost")
+LONG_SCENARIOS = (
+    "overloaded-register",
+    "overloaded-consumer",
+    "overloaded-provider",
+    "lookup-cost",
+)
 """They run twice as long, because they have few requests to measure."""
 
 OMITTED_SCENARIOS = ("consumer-cut-off", "returning-voter")

@@ -28,11 +28,11 @@ from support.aged_history import (
 )
 from support.aged_indexes import INDEX_DIRECTORY
 from support.cluster import build_command, run
+from support.control_groups import ControlGroup
 
 from benchmarks.ageing import jobs
 from benchmarks.ageing.manual_jobs import LAUNCHER
 from benchmarks.ageing.meter import LookupClient, Meter, get_pid, time_ms
-from benchmarks.control_groups import ControlGroup
 from benchmarks.figures import Comparison, Figures
 from benchmarks.machine import Primitives, usage
 from benchmarks.settings import Settings

@@ -10,10 +10,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from support.cluster import Cluster
+from support.control_groups import ControlGroup
 from support.in_process_cluster import bootstrap_cluster
 
 from benchmarks.city_traffic import CONSUMERS, Traffic, share_registers
-from benchmarks.control_groups import ControlGroup
 from benchmarks.figures import Figures
 from benchmarks.registers import Register, run_database
 

@@ -73,6 +73,15 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         may_have_run=False,
         ejects=None,
     ),
+    "node-overloaded": Failure(
+        "The consumer's or the provider's node has too little CPU time to serve this request "
+        "before its deadline. The request did not reach the source.",
+        "Retry after the time in Retry-After. If the error persists, send fewer requests, or ask "
+        "the operator of the node that `detail` names to add CPU time or another node.",
+        status=503,
+        may_have_run=False,
+        ejects=None,
+    ),
     "source-rate-limited": Failure(
         "The provider's source limits the rate of requests, and the limit is reached. If the query "
         "itself was sent to it, the request has a receipt.",

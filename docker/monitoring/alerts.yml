@@ -108,6 +108,14 @@ groups:
           summary: "{{ $labels.instance }} sheds requests for {{ $labels.dataset }}"
           description: "Its source cannot serve them in time. Run `concordat-node doctor` there: the `source-load` check gives the remedy."
 
+      - alert: ConcordatNodeOverloaded
+        expr: rate(concordat_exchanges_shed_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} sheds requests because it is short of CPU time"
+          description: "Give the node a whole core, or add a node to the department."
+
       # Measured by the consumer, so these also cover a provider that is down.
       - alert: ConcordatProviderFailing
         expr: |

@@ -24,7 +24,7 @@ BACKLOG = 1_024
 """Length of the kernel's queue of connections that have not been accepted yet."""
 
 ACCEPTS_PER_ITERATION_MAX = 8
-"""Maximum connections accepted in one event loop iteration."""
+"""The default for the connections that are accepted in one event loop iteration."""
 
 ACCEPT_BACKOFF_S = 0.1
 """Seconds to stop accepting after the system has run out of file descriptors."""
@@ -201,6 +201,7 @@ class Listener:
         handshake_s: float,
         close_s: float,
         opener: TransportOpener | None = None,
+        accepts_max: int = ACCEPTS_PER_ITERATION_MAX,
     ) -> None:
         """Configure the listener. It accepts connections after `start`.
 
@@ -210,6 +211,7 @@ class Listener:
             handshake_s: Timeout of the TLS handshake.
             close_s: Timeout of the TLS shutdown.
             opener: Creates the transports instead of the event loop.
+            accepts_max: Maximum connections accepted in one event loop iteration.
         """
         self._socket = listener
         self._make_protocol = make_protocol
@@ -218,6 +220,7 @@ class Listener:
         self._handshake_s = handshake_s
         self._close_s = close_s
         self._opener = opener
+        self._accepts_max = accepts_max
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         self._loop = asyncio.get_running_loop()
         self.connections = ConnectionTable()
@@ -245,7 +248,7 @@ class Listener:
         await asyncio.gather(*self._opening, return_exceptions=True)
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTS_PER_ITERATION_MAX):
+        for _ in range(self._accepts_max):
             try:
                 connection, address = self._socket.accept()
             except (BlockingIOError, ConnectionAbortedError):

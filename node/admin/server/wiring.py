@@ -12,6 +12,7 @@ from node.admin.server.audit_log import set_up_audit_log
 from node.admin.server.drain import set_up_maintenance
 from node.admin.server.inventory import set_up_inventory
 from node.config import Config, load_hosted_config
+from node.gateway.exchange.admission import AdmissionController
 from node.gateway.exchange.external.bulk import VALID_MS as BULK_VALID_MS
 from node.gateway.exchange.provider.bulkhead import Bulkheads
 from node.gateway.exchange.wiring import (
@@ -64,6 +65,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         node=lifecycle.node,
         outgoing=outgoing,
         issuer_keys=issuer_keys,
+        admission=AdmissionController(lifecycle.node.metrics),
         bulkheads=Bulkheads(lifecycle.node.metrics),
         health=set_up_health(lifecycle, issuer_keys),
         witness_client=set_up_witnesses(lifecycle),
@@ -107,9 +109,10 @@ def _set_up_department(
         tag_keys,
         access_logs.service,
         consent.lookup,
+        shared.admission,
         shared.bulkheads,
     )
-    consumer = set_up_consumer(lifecycle, config, signer, vault)
+    consumer = set_up_consumer(lifecycle, config, signer, vault, shared.admission)
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)
     retention = set_up_retention(lifecycle, signer, vault, indexer, tag_keys, consumer.client)
     approver = set_up_auto_approval(lifecycle, signer)

@@ -25,6 +25,7 @@ These three subpackages do not import each other. The docstring of each lists it
 | purpose                          | modules                                                |
 |----------------------------------|--------------------------------------------------------|
 | the protocol between the nodes   | `messages`, `request_query`                            |
+| shedding load when short of CPU  | `admission`                                            |
 | buffering content                | `spool`                                                |
 | secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |
 | receipts and acknowledgements    | `batcher`, `receipt_lookup`, `external_receipts`       |

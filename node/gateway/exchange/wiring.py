@@ -4,6 +4,7 @@ from functools import partial
 from typing import NamedTuple
 
 from node.config import Config
+from node.gateway.exchange.admission import AdmissionController
 from node.gateway.exchange.consumer.client import Consumer
 from node.gateway.exchange.consumer.export_jobs import ExportJobs
 from node.gateway.exchange.consumer.idempotency_store import IdempotencyStore
@@ -71,6 +72,7 @@ def set_up_provider(
     tag_keys: TagKeys,
     access_log: AccessLogSource,
     consents: ConsentSource,
+    admission: AdmissionController,
     bulkheads: Bulkheads,
 ) -> Provider:
     """Serve a department's datasets to other departments."""
@@ -82,6 +84,7 @@ def set_up_provider(
         tag_keys=tag_keys,
         access_log=access_log,
         consents=consents,
+        admission=admission,
         bulkheads=bulkheads,
         **_create_spools(config),
     )
@@ -99,11 +102,17 @@ def set_up_provider(
 
 
 def set_up_consumer(
-    lifecycle: Lifecycle, config: Config, signer: RecordSigner, vault: Vault
+    lifecycle: Lifecycle,
+    config: Config,
+    signer: RecordSigner,
+    vault: Vault,
+    admission: AdmissionController,
 ) -> ConsumerComponents:
     """Let a department's applications query, call and export other departments' datasets."""
     node = lifecycle.node
-    consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
+    consumer = Consumer(
+        node=node, author=signer, vault=vault, admission=admission, **_create_spools(config)
+    )
     directory = config.path(config.node.spool) / "retained"
     store = IdempotencyStore(directory, vault.scopes, node.alarms, node.clock.now_ms)
     lifecycle.resources.push_async_callback(store.close)

@@ -43,6 +43,10 @@ class Metrics:
                 name, help_text, labels, buckets=LATENCY_BUCKETS_S, registry=self.registry
             )
 
+        def source_gauge(name: str, help_text: str) -> Gauge:
+            name = f"concordat_source_{name}"
+            return Gauge(name, help_text, ("dataset",), registry=self.registry)
+
         self.requests = latency_histogram(
             "http_request", "Duration of HTTP API requests, excluding event streams", "kind", "code"
         )
@@ -60,22 +64,19 @@ class Metrics:
         self.source_read = latency_histogram(
             "source_read", "Duration of a source read for an exchange", "dataset"
         )
-        self.source_concurrency = Gauge(
-            "concordat_source_concurrency",
-            "Requests that hold a slot of the dataset's source",
-            ("dataset",),
-            registry=self.registry,
+        self.source_concurrency = source_gauge(
+            "concurrency", "Requests that hold a slot of the dataset's source"
         )
-        self.source_concurrency_limit = Gauge(
-            "concordat_source_concurrency_limit",
+        self.source_concurrency_limit = source_gauge(
+            "concurrency_limit",
             "The source's concurrency_max, or less while its latency is near the timeout",
-            ("dataset",),
-            registry=self.registry,
         )
-        self.source_queue_length = Gauge(
-            "concordat_source_queue_length",
-            "Requests that wait for a slot of the dataset's source",
-            ("dataset",),
+        self.source_queue_length = source_gauge(
+            "queue_length", "Requests that wait for a slot of the dataset's source"
+        )
+        self.exchanges_shed = Counter(
+            "concordat_exchanges_shed",
+            "Requests that were refused because this node had too little CPU time for them",
             registry=self.registry,
         )
         self.source_shed = Counter(

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from common.statistics.anomalies import Alert
 from node.config import Config
+from node.gateway.exchange.admission import AdmissionController
 from node.gateway.exchange.consumer.client import Consumer
 from node.gateway.exchange.consumer.export_jobs import ExportJobs
 from node.gateway.exchange.consumer.write_sender import WriteSender
@@ -43,6 +44,7 @@ class SharedComponents:
     node: Node
     outgoing: Outgoing
     issuer_keys: IssuerKeys
+    admission: AdmissionController
     bulkheads: Bulkheads
     health: Health
     witness_client: WitnessClient

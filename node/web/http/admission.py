@@ -5,6 +5,7 @@
 3. The request takes one of its principal's concurrency slots (`ConcurrencyLimiter`).
 4. The body is read up to a size limit, and the credentials are checked again. The gzip body of a
    service call is decompressed within the same limit.
+5. A lookup is shed if the node has no CPU time for it (`node.gateway.exchange.admission`).
 
 Rate limiting by address and timeouts for slow clients are the job of a reverse proxy: see
 `docker/nginx.conf` and `docs/guides/reverse-proxy.md`.
@@ -24,6 +25,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ledger.quotas import FairQuota
 from node.config import HttpSection
+from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.protocols.headers import is_gzip
 from node.system.disconnects import watch_client
 from node.system.listener import ConnectionSlot
@@ -31,7 +33,7 @@ from node.system.rlimits import descriptors_max
 from node.web.handlers.client_address import client_address
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.officials import check_official_headers
-from node.web.handlers.problems import Problem
+from node.web.handlers.problems import Problem, refusal_problem
 from node.web.http.availability import check_caught_up, check_in_service
 from node.web.http.json_limits import check_json
 from node.web.tokens import Token, principal_key
@@ -225,6 +227,7 @@ class AdmissionMiddleware:
                     body = await self._read_body(
                         headers, _gunzip(body), bytes_max, principal, slots
                     )
+                _check_load(scope, department, token)
                 # The token may have been revoked while the body was arriving.
                 _, current_token = await self._authenticate(path, headers)
                 if current_token != token:
@@ -341,6 +344,20 @@ class AdmissionMiddleware:
             body += chunk
             if not message.get("more_body", False):
                 return bytes(body)
+
+
+def _check_load(scope: Scope, department: DepartmentContext, token: Token) -> None:
+    """Shed a lookup before it is routed and parsed, which would be most of a refusal's cost."""
+    if (scope["method"], scope["path"]) != ("POST", "/v1/exchanges"):
+        return
+    query = re.fullmatch(rb"(?:timeout_ms=(\d{1,6}))?", scope["query_string"])
+    if query is None:  # such as a dry run
+        return
+    timeout_ms = int(query[1] or department.node.config.http.wait_timeout_ms)
+    try:
+        department.consumer.check_load(token.name, timeout_s=timeout_ms / 1000)
+    except ExchangeRefused as error:
+        raise refusal_problem(error) from None
 
 
 def _read_password(credentials: str, headers: Headers) -> str:

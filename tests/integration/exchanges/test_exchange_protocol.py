@@ -283,6 +283,7 @@ def test_pending_revocation_survives_restart_during_outage(
                 node=department.node, author=department.signer, vault=department.vault
             ),
             access_log=department.access_logs.service,
+            admission=department.shared.admission,
             bulkheads=department.shared.bulkheads,
             consents=ConsentLookup(
                 node=department.node,

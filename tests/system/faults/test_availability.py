@@ -20,6 +20,8 @@ SHORT_DURATIONS_S = {
     "privilege-revoked": 2,
     "api-rate-limited": 2,
     "own-node-frozen": 8,
+    "overloaded-consumer": 5,
+    "overloaded-provider": 5,
 }
 """The scenarios that `make faults` runs."""
 

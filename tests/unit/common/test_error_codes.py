@@ -18,6 +18,7 @@ RAISED_BEFORE_THE_READ = (
     "issuer-unavailable",
     "malformed-request",
     "no-source",
+    "node-overloaded",
     "not-ready",
     "source-overloaded",
     "source-unavailable",
@@ -78,7 +79,7 @@ def test_failure_moves_a_read_but_never_repeats_a_write(code: str) -> None:
 def test_failure_ejects_unless_the_node_is_not_at_fault(code: str) -> None:
     nodes = FakeBalancer(A, B)
     send(nodes, {A: [code]})
-    is_overload = code in ("busy", "quota-exceeded", "source-overloaded")
+    is_overload = code in ("busy", "node-overloaded", "quota-exceeded", "source-overloaded")
     is_blameless = is_overload or code in ("cancelled", "epoch-mismatch", "no-leader")
     assert [each.node_id for each in nodes.list_ejections()] == ([] if is_blameless else [A])
     if "source" in code:

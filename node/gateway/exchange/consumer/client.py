@@ -36,6 +36,7 @@ from contracts.refusals import Refusal
 from contracts.services import encode_call
 from ledger.quotas import FairQuota, select_eviction
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
+from node.gateway.exchange.admission import AdmissionController
 from node.gateway.exchange.consumer.acknowledger import Acknowledger
 from node.gateway.exchange.consumer.balancer import READY_POLL_S, Failover, LoadBalancer
 from node.gateway.exchange.consumer.data_response import (
@@ -80,6 +81,8 @@ Fully read responses are evicted first, then the oldest of the application that 
 
 RETAINED_S = 600.0
 """How long a large response is retained."""
+
+_OVERLOADED = "this node has more requests than it can serve in time"
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -145,11 +148,19 @@ class Consumer:
     """The client side of the exchange gateway."""
 
     def __init__(
-        self, *, node: Node, author: RecordSigner, vault: Vault, spool: Spool, export_spool: Spool
+        self,
+        *,
+        node: Node,
+        author: RecordSigner,
+        vault: Vault,
+        admission: AdmissionController,
+        spool: Spool,
+        export_spool: Spool,
     ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
+        self._admission = admission
         self._spool = spool
         self._export_spool = export_spool
         self.balancer = LoadBalancer(node)
@@ -178,6 +189,14 @@ class Consumer:
         for exchange_id in list(self._retained):
             self.drop(exchange_id)
         await self.acknowledger.stop()
+
+    def check_load(self, actor: str, *, timeout_s: float) -> None:
+        """Raise `ExchangeRefused` if a request of this token would be shed at once."""
+        if self._admission.shed_early(self._qualify(actor), left_s=timeout_s):
+            raise ExchangeRefused("node-overloaded", _OVERLOADED)
+
+    def _qualify(self, actor: str) -> str:
+        return f"{self.department}/{actor}"
 
     async def exchange(self, data_request: DataRequest, *, timeout_s: float) -> DataResponse:
         """Fetch the rows of a query under a certified receipt.
@@ -299,9 +318,15 @@ class Consumer:
             has_short_deadline=kind.timeout_s < self._node.config.http.wait_timeout_ms / 1000,
             deadline_s=deadline.node_due_s,
         )
+        ticket = None
         try:
             with tracing.entry_span("run exchange"):
                 tracing.set_attributes(describe_grant(kind.grant))
+                ticket = await self._admission.acquire(
+                    self._qualify(caller.actor), due_s=deadline.node_due_s
+                )
+                if ticket is None:
+                    raise ExchangeRefused("node-overloaded", _OVERLOADED)
                 await self._wait_until_ready(deadline.node_due_s)
                 while True:
                     node_id = await failover.choose_node()
@@ -325,6 +350,8 @@ class Consumer:
             raise _to_refusal(error) from None
         finally:
             self._slots.release(caller.actor)
+            if ticket is not None:
+                self._admission.release(ticket)
 
     async def _wait_until_ready(self, deadline_s: float) -> None:
         """Ask for no data unless this node could verify its receipt and store its openings."""

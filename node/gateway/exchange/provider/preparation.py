@@ -50,6 +50,7 @@ class Preparation:
         signature: RequestSignature,
         sender: bytes,
         call: CallEnvelope | None,
+        deadline_s: float,
         prepare: Callable[["Preparation"], Coroutine[None, None, ProviderExchange]],
         on_done: Callable[["Preparation"], None],
     ) -> None:
@@ -61,7 +62,7 @@ class Preparation:
         self.is_closed = False
         self.error: RpcError | None = None
         self._loop = asyncio.get_running_loop()
-        self._deadline_s = self._loop.time() + request.timeout_ms / 1000
+        self._deadline_s = deadline_s
         self._waiters_failed: asyncio.Future[None] = self._loop.create_future()
         self._read_interrupted_by: tuple[Interruption, ...] = ()
         self._waiters = 0

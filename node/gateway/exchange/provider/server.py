@@ -30,6 +30,7 @@ from contracts.grants import get_grant
 from contracts.request_signatures import RequestSignature
 from ledger.errors import Malformed
 from node.errors import Unavailable, describe_unavailable
+from node.gateway.exchange.admission import AdmissionController, Ticket
 from node.gateway.exchange.external_receipts import ReceiptPreparer
 from node.gateway.exchange.messages import (
     CALL_ENVELOPE,
@@ -127,6 +128,7 @@ class Provider:
         tag_keys: TagKeys,
         access_log: AccessLogSource,
         consents: ConsentSource,
+        admission: AdmissionController,
         bulkheads: Bulkheads,
     ) -> None:
         self._node = node
@@ -137,7 +139,7 @@ class Provider:
         self._reservations = Reservations(vault.charges)
         self._preparations: dict[bytes, Preparation] = {}
         self._readiness = Readiness(node, author.department)
-        self._bulkheads = bulkheads
+        self._admission, self._bulkheads = admission, bulkheads
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
             node=node, author=author, journal=vault.revocation_journal, tasks=tasks
@@ -280,14 +282,15 @@ class Provider:
         Raises:
             RpcError: The request was refused or failed, or the release was stopped.
         """
-        request, signature = await self._admit(sender, body)
+        request, signature, ticket = await self._admit(sender, body)
         preparation = Preparation(
             request,
             signature=signature,
             sender=sender,
             call=call,
             prepare=self._prepare,
-            on_done=self._finish,
+            deadline_s=ticket.due_s,
+            on_done=partial(self._finish, ticket),
         )
         self._preparations[request.exchange_id] = preparation
         exchange = await preparation.wait()
@@ -343,7 +346,9 @@ class Provider:
             self._table.stop(exchange, RpcError("cancelled", CLOSED))
         yield b""
 
-    async def _admit(self, sender: bytes, body: bytes) -> tuple[ExchangeRequest, RequestSignature]:
+    async def _admit(
+        self, sender: bytes, body: bytes
+    ) -> tuple[ExchangeRequest, RequestSignature, Ticket]:
         """Authenticate a new request, and take a concurrency slot for it. Nothing is recorded."""
         signed, request = self._authorizer.parse(sender, body)
         self._check_ready()
@@ -353,7 +358,14 @@ class Provider:
                 "node; its operator can raise `limits.exchanges_in_flight_max`"
             )
             raise RpcError("source-overloaded", detail)
+        timeout_ms = request.timeout_ms or self._node.config.http.wait_timeout_ms
+        due_s = asyncio.get_running_loop().time() + timeout_ms / 1000
+        ticket = None
         try:
+            ticket = await self._admission.acquire(request.consumer, due_s=due_s)
+            if ticket is None:
+                detail = "the provider's node has more requests than it can serve in time"
+                raise RpcError("node-overloaded", detail)
             with _not_ready_if_unavailable():
                 await self._author.identity.wait_for_record_key()  # or there could be no receipt
                 await self._vault.ready()
@@ -365,8 +377,10 @@ class Provider:
                     raise RpcError("repeated-exchange", "this exchange id was already used")
         except BaseException:
             self._table.slots.release(request.consumer)
+            if ticket is not None:
+                self._admission.release(ticket)
             raise
-        return request, signature
+        return request, signature, ticket
 
     def _check_ready(self) -> None:
         reason = STOPPING if self._tasks.is_stopping else self._readiness.find_not_ready_reason()
@@ -448,9 +462,10 @@ class Provider:
             await asyncio.sleep(POLL_S)
         preparation.interrupt("grant-change", refusal.code, refusal.detail)
 
-    def _finish(self, preparation: Preparation) -> None:
+    def _finish(self, ticket: Ticket, preparation: Preparation) -> None:
         """Open the release of a certified exchange, or free its slot. Record any refusal."""
         request, task = preparation.request, preparation.task
+        self._admission.release(ticket)
         del self._preparations[request.exchange_id]
         error = preparation.error if task.cancelled() else task.exception()
         if task.cancelled() and preparation.state is PreparationState.WAITING:

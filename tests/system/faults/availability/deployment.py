@@ -253,6 +253,12 @@ class Deployment:
         """Run a command in a host's network namespace, and return its output."""
         return run(self.build_host_command(host, *command), text=text)
 
+    def replace_export_grant(self) -> str:
+        """Grant the archive again, and return the id of the previous grant, which is now spare."""
+        previous = self.grants[ARCHIVE]
+        self._grant(ARCHIVE, ["id", "name"], "export")
+        return previous
+
     def get_status(self, name: str) -> Any:
         return self[name].client("operator").get("/v1/status")
 

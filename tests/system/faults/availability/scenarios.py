@@ -18,7 +18,7 @@ from support.cluster import DemoFailed, Department
 from support.write_load import offer, wait_for
 
 from cli.output import CommandError
-from system.faults.availability import own_nodes, sick_nodes
+from system.faults.availability import overload, own_nodes, sick_nodes
 from system.faults.availability.deployment import (
     ARCHIVE,
     ARCHIVE_BYTES,
@@ -446,6 +446,8 @@ SCENARIOS: dict[str, Scenario] = {
     "own-node-drained": own_nodes.drained,
     "own-node-cut-off": own_nodes.cut_off,
     "own-nodes-unready": own_nodes.both_unready,
+    "overloaded-consumer": overload.overloaded_consumer,
+    "overloaded-provider": overload.overloaded_provider,
     "returning-voter": returning_voter,
     "lookup-cost": lookup_cost,
 }

@@ -18,7 +18,13 @@ def create_preparation() -> Preparation:
         return "certified"
 
     return Preparation(
-        Mock(timeout_ms=0), signature=Mock(), sender=b"", call=None, prepare=prepare, on_done=Mock()
+        Mock(timeout_ms=0),
+        signature=Mock(),
+        sender=b"",
+        call=None,
+        deadline_s=0.0,
+        prepare=prepare,
+        on_done=Mock(),
     )
 
 

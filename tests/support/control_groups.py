@@ -1,5 +1,7 @@
 """Limits the CPU time or the memory of processes with Linux control groups (cgroups(7))."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Literal
@@ -19,12 +21,22 @@ class ControlGroup:
 
     def __init__(self, controller: Literal["cpu", "memory"]) -> None:
         self._is_version_2 = (ROOT / "cgroup.controllers").exists()
-        parent = ROOT if self._is_version_2 else _find_own_group(controller)
+        self._own_group = _find_own_group("" if self._is_version_2 else controller)
+        parent = ROOT if self._is_version_2 else self._own_group
         try:
             self._path = Path(mkdtemp(prefix="concordat-bench-", dir=parent))
         except OSError as error:
             raise RuntimeError(f"this workload needs root and control groups: {error}") from None
         self.launcher = ("sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(self._path))
+
+    @contextmanager
+    def containing(self, process_id: int) -> Iterator[None]:
+        """Move a running child process into the group, and back at the end."""
+        (self._path / "cgroup.procs").write_text(str(process_id))
+        try:
+            yield
+        finally:
+            (self._own_group / "cgroup.procs").write_text(str(process_id))
 
     def limit_cpu(self, cores: float) -> None:
         """Limit the group to a number of cores, at least 0.1."""
