@@ -43,6 +43,7 @@ def restore(directory: Path, settings: Settings, *_: object) -> Iterator[Figures
         yield _measure_backup(aged, backup)
         copied_s = _measure_restore(aged, backup)
         yield {f"with a copy: {step}, s": time_s for step, time_s in copied_s.items()}
+        _measure_backup(aged, backup)  # or the requests for My data would be lost with the vault
         replayed_s = _measure_restore(aged, backup, "--no-ledger-copy")
         yield {f"without a copy: {step}, s": time_s for step, time_s in replayed_s.items()}
     yield {f"{step}: with a copy ÷ without": copied_s[step] / replayed_s[step] for step in copied_s}
@@ -101,7 +102,8 @@ def _wait_for_page(aged: AgedConsortium, period: int) -> None:
         [provider] = log["providers"]
         if provider["index"] and provider["missing"] is None:
             return
-        if time.monotonic() > deadline_s:
+        is_lost = provider["missing"] and provider["missing"]["code"] == "receipts-unopened"
+        if is_lost or time.monotonic() > deadline_s:
             raise RuntimeError(f"the access log is still incomplete: {provider}")
         time.sleep(POLL_S)
 
