@@ -26,10 +26,14 @@ class FakeBalancer(LoadBalancer):
         super().__init__(None)  # type: ignore[arg-type]
         self.nodes = nodes
         self.silent: set[NodeId] = set()
+        self.slow: set[NodeId] = set()
         self.time_s = 0.0
 
     def is_responsive(self, node_id: NodeId) -> bool:
         return node_id not in self.silent
+
+    def _is_slow(self, node_id: NodeId) -> bool:
+        return node_id in self.slow
 
     def _list_nodes(self, _grant: Any) -> tuple[NodeId, ...]:  # type: ignore[override]
         return self.nodes

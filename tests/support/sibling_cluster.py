@@ -53,12 +53,14 @@ class Siblings:
             stack, config = AsyncExitStack(), load_config(self.cluster[name].folder / "node.toml")
             self._running[name] = await stack.enter_async_context(run_node(config)), stack
         nodes = [department.node for department, _ in self._running.values()]
+        node_ids = [node.identity.node_id for node in nodes]
         for node in nodes:
             assert node.network is not None
             while (
                 not await node.certified_barrier(timeout_s=1)
                 or node.cut_off_reason
-                or not all(node.network.is_responsive(each.identity.node_id) for each in nodes)
+                or not all(map(node.network.is_responsive, node_ids))
+                or not all(node.peer_monitor.get_health(each).reaches_leader for each in node_ids)
             ):
                 await asyncio.sleep(0.02)
 

@@ -143,6 +143,13 @@ class PeerNetwork:
         connection = self._connections.get(peer)
         return connection is not None and connection.connected
 
+    def answers_pings(self, peer: bytes, *, timeout_s: float) -> bool:
+        """Return True if a peer is connected, and no reply to a ping is `timeout_s` overdue."""
+        if not self.is_connected(peer):
+            return False
+        since_s = self._connections[peer].awaits_reply_since_s
+        return since_s is None or time.monotonic() - since_s < timeout_s
+
     def is_responsive(self, peer: bytes) -> bool:
         """Return False for a peer that is disconnected or known to be silent. Does no I/O.
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import ssl
+import time
 from collections.abc import Callable
 
 from ledger.errors import Malformed
@@ -163,6 +164,7 @@ class OutboundConnector:
 
         connection.small.drain()
         connection.writer, connection.pinged_ms, connection.pending_pings = writer, None, 0
+        connection.awaits_reply_since_s = None
         bulk_task = asyncio.create_task(self._send_bulk_messages(connection))
         replies_task = asyncio.create_task(self._read_ping_replies(connection, reader))
         replies_task.add_done_callback(on_disconnect)
@@ -191,6 +193,8 @@ class OutboundConnector:
         while True:
             if connection.pinged_ms is None:
                 connection.pinged_ms = self._local.now_ms()
+            if connection.awaits_reply_since_s is None:
+                connection.awaits_reply_since_s = time.monotonic()
             connection.pending_pings += 1
             connection.small.put(encode_frame(FrameType.PING), "")
             connection.flush()
@@ -244,6 +248,7 @@ class OutboundConnector:
                         raise Malformed("frame", f"unexpected {kind.name.lower()} frame")
                     connection.is_silent = False
                     connection.pending_pings -= 1
+                    connection.awaits_reply_since_s = None
                     if connection.pending_pings < 0:
                         raise Malformed("ping", "unsolicited reply")
                     if len(payload) == TIME_BYTES and connection.pinged_ms is not None:

@@ -92,6 +92,7 @@ class PeerConnection:
         pinged_ms: A lower bound on the local time at which the next ping to be answered was sent,
             or None if no reply is awaited.
         pending_pings: The number of pings without a reply.
+        awaits_reply_since_s: Monotonic time since which a ping is unanswered, or None.
         has_dialled: Set if the peer has dialled this node since this node last dialled it.
     """
 
@@ -107,6 +108,7 @@ class PeerConnection:
         self.version = 0
         self.pinged_ms: int | None = None
         self.pending_pings = 0
+        self.awaits_reply_since_s: float | None = None
         self.has_dialled = asyncio.Event()
         self._limits = limits
 

@@ -7,7 +7,8 @@
 resent to the current leader with exponential backoff, so that a lost message or a failed leader
 loses nothing and a slow leader gets no extra load. As long as this node's records execute in the
 order in which they were sent, none was lost, and only a record that a later one has overtaken is
-resent. A duplicate is accepted only once, because the contracts check its key and nonce.
+resent. A duplicate is accepted only once, because the contracts check its key and nonce. A node
+that cannot reach the leader sends them through a voter (`node.replication.replica.relay`).
 
 *Queued* records are those that the leader has yet to propose, in order of arrival per node. The
 leader queues a record only after verifying its signature and then ignores further copies, so a
@@ -44,8 +45,11 @@ from node.replication.replica.messages import (
     Forward,
     ForwardRefused,
     PeerMessage,
+    RefusalNotice,
+    Route,
 )
 from node.replication.replica.ports import AttachmentJob, Job, Sender, SignatureJob
+from node.replication.replica.relay import RelayQuota, RelaySelector
 from node.replication.replica.settings import MempoolLimits, QueueLimits
 
 BACKOFF_FACTOR_MAX = 8
@@ -163,10 +167,14 @@ class PendingRecords:
     def __contains__(self, record_id: bytes) -> bool:
         return record_id in self._records
 
+    def get(self, record_id: bytes) -> bytes | None:
+        """Return the bytes of a pending record, or None."""
+        pending = self._records.get(record_id)
+        return None if pending is None else pending.raw
+
     def contains_exact(self, record_id: bytes, raw: bytes) -> bool:
         """Return True if the record is pending with exactly these bytes."""
-        pending = self._records.get(record_id)
-        return pending is not None and pending.raw == raw
+        return self.get(record_id) == raw
 
     def add(self, record: Record, raw: bytes, *, tick: int) -> bool:
         """Track a record until it settles. Returns False if it is already pending."""
@@ -519,6 +527,8 @@ class Mempool:
         self._forwarded = Capacity(limits.queue)
         self._queue = ProposalQueue(limits.queue)
         self._to_forward: list[bytes] = []
+        self._relay_selector = RelaySelector(resend_ticks=limits.pending.resend_ticks)
+        self._relay_quota = RelayQuota()
         self._tick = 0
 
     @property
@@ -534,7 +544,9 @@ class Mempool:
     def tick(self) -> None:
         """Resend overdue records, and reject those that have expired."""
         self._tick += 1
-        if self._raft.leader is not None and (overdue := self._pending.overdue(tick=self._tick)):
+        has_route = self._raft.leader is not None or self._relay_selector.relays
+        if has_route and (overdue := self._pending.overdue(tick=self._tick)):
+            self._relay_selector.on_overdue(tick=self._tick)
             self._forward(overdue)
         for record_id in self._pending.expired(time_ms=self._chain.tip.time_ms):
             self._settle_pending(
@@ -556,19 +568,57 @@ class Mempool:
             self._process_verified(raw)
         return record.record_id
 
-    def receive(self, sender: NodeId, raws: Sequence[bytes]) -> None:
-        """Queue a peer's records if this node is the leader. Refuses those beyond its quota."""
+    def set_relays(self, relays: tuple[NodeId, ...]) -> None:
+        """Set the voters through which this node's records reach the leader."""
+        if relays and not self._relay_selector.relays:
+            self._forward(self._pending.resend_all(tick=self._tick))
+        self._relay_selector.relays = relays
+
+    def receive(self, sender: NodeId, raws: Sequence[bytes], route: Route = "direct") -> None:
+        """Queue a peer's records as the leader, or relay them as a voter, within its quota."""
         if self._raft.role is not Role.LEADER:
+            leader = self._raft.leader
+            if route == "to-relay" and leader is not None and self._is_voter(self._node_id):
+                admitted = self._relay_quota.admit(sender, raws, tick=self._tick)
+                self._send_records(leader, admitted, "from-relay")
             return
+        quota_owner: Sender = sender
+        if route == "from-relay" and self._is_voter(sender):
+            quota_owner = b"relayed by " + sender
         refused_ids = []
         for raw in raws:
             parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
             if parsed_record.record is not None and not self._admit_forwarded(
-                raw, parsed_record, sender
+                raw, parsed_record, quota_owner
             ):
                 refused_ids.append(parsed_record.record.record_id)
         if refused_ids:
             self._send(sender, ForwardRefused(tuple(refused_ids), retry_after_ms=1_000))
+
+    def on_refusal_notice(self, sender: NodeId, notice: RefusalNotice, *, time_ms: int) -> None:
+        """Reject the pending records that a relay names, if this node's state refuses them too."""
+        if sender not in self._relay_selector.relays:
+            return
+        for record_id in dict.fromkeys(notice.record_ids):
+            if (raw := self._pending.get(record_id)) is None:
+                continue
+            candidate = Candidate(parse_record(raw), "", signature_valid=True)
+            refusal = self._chain.find_record_refusal(candidate, time_ms=time_ms)
+            if refusal is not None:
+                self._settle_pending(record_id, ports.Rejected(refusal.code, refusal.detail))
+
+    def _notify_origins(self, appended: AppendedBlock) -> None:
+        origins = self._relay_quota.list_origins(tick=self._tick)
+        if not origins:
+            return
+        record_ids = tuple(
+            refused.record_id
+            for refused in appended.block.refused
+            if refused.record_id is not None and self._chain.locate(refused.record_id) is None
+        )
+        if record_ids:
+            for origin in origins:
+                self._send(origin, RefusalNotice(record_ids))
 
     def prefetch(self, raws: Iterable[bytes]) -> None:
         """Start verifying records that a log entry contains, unless already done."""
@@ -587,14 +637,20 @@ class Mempool:
             self._effects.emit(ports.Verify(jobs, partial(self._on_verified, requests), sender))
         if not self._to_forward:
             return
-        forwarded, self._to_forward = self._to_forward, []
-        leader = self._raft.leader
-        if leader is not None and self._raft.role is not Role.LEADER:
-            unique = list(dict.fromkeys(forwarded))
-            for chunk in chunks(
-                unique, records_max=FORWARD_RECORDS_MAX, bytes_max=RECORD_BYTES_MAX
-            ):
-                self._send(leader, Forward(chunk))
+        unique, self._to_forward = list(dict.fromkeys(self._to_forward)), []
+        if self._raft.role is Role.LEADER:
+            return
+        if self._raft.leader is not None:
+            self._send_records(self._raft.leader, unique, "direct")
+        for relay in self._relay_selector.select():
+            self._send_records(relay, unique, "to-relay")
+
+    def _send_records(self, peer: NodeId, raws: list[bytes], route: Route) -> None:
+        for chunk in chunks(raws, records_max=FORWARD_RECORDS_MAX, bytes_max=RECORD_BYTES_MAX):
+            self._send(peer, Forward(chunk, route))
+
+    def _is_voter(self, node_id: NodeId) -> bool:
+        return node_id in self._chain.tip.voters.voters
 
     def _on_verified(self, requests: Sequence[_VerifyRequest], results: Sequence[bool]) -> None:
         remaining = iter(results)
@@ -662,6 +718,7 @@ class Mempool:
     ) -> None:
         """Release the records of an executed block, and settle those of local clients."""
         self._verification.evict(raws)
+        self._notify_origins(appended)
         block = appended.block
         self._queue.on_executed(parsed.record.record_id for parsed in candidates if parsed.record)
         for index, record in enumerate(block.accepted, block.first_leaf_index):
@@ -709,7 +766,7 @@ class Mempool:
             parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
             self._admit_forwarded(raw, parsed_record, self._node_id)
 
-    def _admit_forwarded(self, raw: bytes, parsed_record: Candidate, sender: NodeId) -> bool:
+    def _admit_forwarded(self, raw: bytes, parsed_record: Candidate, sender: Sender) -> bool:
         """Queue a record once it is verified. Returns False if its sender's quota is exhausted."""
         if raw in self._forwarded:
             return True

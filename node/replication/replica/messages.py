@@ -3,7 +3,7 @@
 All are frozen and tagged, so that one decoder reads every message on a consensus connection.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta
 
@@ -34,13 +34,23 @@ MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a peer message, which is greater than the largest append."""
 
 
+Route = Literal["direct", "to-relay", "from-relay"]
+"""The part of the way to the leader that a `Forward` covers."""
+
+
 class Forward(Format, frozen=True, tag=100):
-    """Records for the leader to propose. The submitter resends them until they are executed."""
+    """Records for the leader to propose. The submitter resends them until they are executed.
+
+    Attributes:
+        route: `direct` from the submitter to the leader, `to-relay` from a submitter that cannot
+            reach the leader to a voter, or `from-relay` from that voter to the leader.
+    """
 
     records: Annotated[
         tuple[Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)], ...],
         Meta(min_length=1, max_length=FORWARD_RECORDS_MAX),
     ]
+    route: Route = "direct"
 
 
 class ForwardRefused(Format, frozen=True, tag=101):
@@ -151,6 +161,26 @@ class CertifiedBlocks(Format, frozen=True, tag=108):
     path_before: Annotated[tuple[Hash, ...], Meta(max_length=PATH_MAX)]
 
 
+class HealthReport(Format, frozen=True, tag=109):
+    """The sender's own health, sent on each new connection and after each change.
+
+    It only affects which node is given a request, or asked to relay records.
+
+    Attributes:
+        reaches_leader: False once the sender has had no leader for longer than an election takes.
+        has_slow_disk: Whether the recent syncs of its ledger or its vault were slow.
+    """
+
+    reaches_leader: bool
+    has_slow_disk: bool
+
+
+class RefusalNotice(Format, frozen=True, tag=110):
+    """A relay's notice that a block refused these records. Certified blocks do not list them."""
+
+    record_ids: Annotated[tuple[Hash, ...], Meta(max_length=ENTRY_RECORDS_MAX)]
+
+
 PeerMessage = (
     consensus_messages.AnyMessage
     | Forward
@@ -162,6 +192,8 @@ PeerMessage = (
     | CertificateRequest
     | BlocksRequest
     | CertifiedBlocks
+    | HealthReport
+    | RefusalNotice
 )
 
 _SINCE_VERSION_2 = (

@@ -16,6 +16,7 @@ out.
 | `on_verified(effect, results)`    | the jobs of a `Verify` effect are done              |
 | `on_persisted(number)`            | the batch of a `Persist` effect is durable          |
 | `set_paused(is_paused)`           | the node must stop or resume voting and signing     |
+| `set_relays(relays)`              | the voters that must relay its records have changed |
 | `begin_inputs()` … `end_inputs()` | around several inputs, to process them all together |
 
 | effect           | the runtime must                                                          |

@@ -53,6 +53,7 @@ from node.replication.replica.messages import (
     PeerMessage,
     PromiseRequest,
     PromiseResponse,
+    RefusalNotice,
     is_supported,
 )
 from node.replication.replica.nonce_filter import NonceFilter
@@ -295,7 +296,10 @@ class Replica:
             case messages.Message():
                 self._receive_consensus(sender, message)
             case Forward():
-                self._mempool.receive(sender, message.records)
+                self._mempool.receive(sender, message.records, message.route)
+            case RefusalNotice():
+                now_ms = self._environment.clock.now_ms()
+                self._mempool.on_refusal_notice(sender, message, time_ms=now_ms)
             case ForwardRefused():
                 pass  # pending records are resent anyway
             case Cosignatures():
@@ -430,6 +434,11 @@ class Replica:
             self._proposer.step_down()
         else:
             self._block_sync.on_leader_changed()  # stops polling for blocks
+        self._iterate()
+
+    def set_relays(self, relays: tuple[NodeId, ...]) -> None:
+        """Send this node's records through these voters. Pass none once it reaches the leader."""
+        self._mempool.set_relays(relays)
         self._iterate()
 
     def transfer_leadership(self) -> None:

@@ -8,7 +8,8 @@ A node is *cut off* from the ledger:
 3. while it is far behind the leader, or lacks a block that was committed a while ago. That includes
    a process that was suspended.
 
-A node that is cut off can submit no record, but may still get certified blocks from other members.
+A node that is cut off may still get certified blocks from other members, and submit records through
+a relay (`node.replication.replica.relay`).
 """
 
 import math

@@ -41,7 +41,7 @@ from node.replication.peers.frames import OTHER_RPCS_MAX
 from node.replication.peers.rpc import RpcHandler
 from node.replication.replica import ports
 from node.replication.replica.chain import LedgerClock
-from node.replication.replica.messages import CertifiedBlocks
+from node.replication.replica.messages import CertifiedBlocks, HealthReport
 from node.replication.replica.ports import Rejected
 from node.replication.replica.replica import Replica
 from node.replication.replica.rollback_guard import ReplicaStatus
@@ -67,6 +67,9 @@ from node.system.active_alarms import Alarms
 
 SUCCESSOR_GENESIS_METHOD = "successor-genesis"
 """The RPC method that `node.replication.successor_ledger` serves."""
+
+PING_TIMEOUTS_MAX = 3
+"""Election timeouts for which a ping may go unanswered before its link counts as lost."""
 
 THREAD_SWITCH_INTERVAL_S = 0.0005
 """The interpreter's thread switch interval, in seconds.
@@ -129,6 +132,7 @@ class Node:
         metrics: Counters and latencies since the start.
         fsyncs: Recent durations of fsynced writes.
         elections: Recent leader elections.
+        relays: The voters that can relay this node's records. Empty while it reaches the leader.
         in_maintenance: While true, the node transfers leadership to another voter.
     """
 
@@ -162,6 +166,7 @@ class Node:
         self._watermark = WatermarkFile(keys_directory / "watermark")
         self.metrics = Metrics()
         self.in_maintenance = False
+        self.relays: tuple[NodeId, ...] = ()
         self._loop_thread_id = get_ident()
         try:
             self.replica = self._open_replica()
@@ -194,7 +199,7 @@ class Node:
             self.elections,
             tick_ms=config.rpc.tick_ms,
             run_effects=lambda: self._effects.run(),
-            on_step=self._observe_lag,
+            on_step=self._on_step,
             check_clocks=self.peer_monitor.check_clocks,
             should_pause=lambda: self.clock.is_on_hold,
             # A leader whose disk has stalled must step down (R47 in docs/internals/pitfalls.md).
@@ -402,12 +407,33 @@ class Node:
                 )
         return LocalizedText("this node has not heard from the ledger's leader recently")
 
+    def _on_step(self) -> None:
+        self._observe_lag()
+        health = HealthReport(
+            reaches_leader=not self.lag.has_lost_contact, has_slow_disk=self.fsyncs.has_slow_disk
+        )
+        self.peer_monitor.on_health_report(self.identity.node_id, health)
+        self._transport.report_health(health)
+        relays = () if health.reaches_leader else self._list_relays()
+        if relays != self.relays:
+            self.relays = relays
+            self._driver.feed(lambda: self.replica.set_relays(relays))
+
+    def _list_relays(self) -> tuple[NodeId, ...]:
+        return tuple(
+            voter
+            for voter in self.replica.chain.tip.voters.voters
+            if self._has_link(voter) and self.peer_monitor.get_health(voter).reaches_leader
+        )
+
+    def _has_link(self, peer: NodeId) -> bool:
+        timeout_s = PING_TIMEOUTS_MAX * self.config.rpc.election_timeout_s
+        return self.network is not None and self.network.answers_pings(peer, timeout_s=timeout_s)
+
     def _observe_lag(self) -> None:
         # Hearing the leader is not enough: records travel on this node's own connection to it.
-        network, leader = self.network, self.replica.raft.leader
-        has_contact = self.replica.is_leader or (
-            network is not None and leader is not None and network.is_connected(leader)
-        )
+        leader = self.replica.raft.leader
+        has_contact = self.replica.is_leader or (leader is not None and self._has_link(leader))
         self.catch_up.observe(
             height=self.replica.durable_height, known_height=self.replica.known_height
         )

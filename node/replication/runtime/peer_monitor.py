@@ -13,6 +13,7 @@ from node.alarms import Alarm
 from node.errors import LocalizedText
 from node.replication.peers import DialFailure, Peer
 from node.replication.replica.chain import LedgerClock
+from node.replication.replica.messages import HealthReport
 from node.replication.replica.replica import Replica
 from node.system.active_alarms import Alarms
 from node.system.trusted_time import GuardedClock
@@ -69,6 +70,10 @@ ON_HOLD_TIME_MS = 0
 """The time with which a node on hold responds to pings, since it does not know the real one."""
 
 
+HEALTHY = HealthReport(reaches_leader=True, has_slow_disk=False)
+"""What is assumed of a node that has not reported its health."""
+
+
 class PeerMonitor:
     """Monitors peer reachability and clocks, and maintains their alarms. Not thread-safe.
 
@@ -85,6 +90,7 @@ class PeerMonitor:
         self._ledger_clock = LedgerClock(clock, replica.chain)
         self._clocks = PeerClocks(tolerance_ms=clock_tolerance_ms)
         self._peer_times_ms: dict[NodeId, int] = {}
+        self._health: dict[NodeId, HealthReport] = {}
         self._seen_peers: set[NodeId] = set()
         self.unreachable: dict[NodeId, DialFailure] = {}
 
@@ -102,6 +108,14 @@ class PeerMonitor:
     def is_on_hold(self, peer: NodeId) -> bool:
         """Return True if the peer's latest response to a ping said that it is on hold."""
         return self._peer_times_ms.get(peer) == ON_HOLD_TIME_MS
+
+    def get_health(self, node_id: NodeId) -> HealthReport:
+        """Return what a node, which may be this one, last reported about itself."""
+        return self._health.get(node_id, HEALTHY)
+
+    def on_health_report(self, node_id: NodeId, report: HealthReport) -> None:
+        """Record what a node reports about itself."""
+        self._health[node_id] = report
 
     def get_ping_time_ms(self) -> int:
         """Return this node's Unix time for pings, or `ON_HOLD_TIME_MS`."""
@@ -152,6 +166,7 @@ class PeerMonitor:
         }:
             self._seen_peers.discard(peer)
             self._peer_times_ms.pop(peer, None)
+            self._health.pop(peer, None)
             self._clocks.skew_ms.pop(peer, None)
             self.unreachable.pop(peer, None)
             self._alarms.clear("peer-unreachable", about=peer.hex())

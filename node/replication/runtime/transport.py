@@ -10,7 +10,7 @@ from consensus.messages import Append, AppendRefused, AppendReply
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.replication.peers import Peer, PeerNetwork
-from node.replication.replica.messages import PEER_MESSAGE, coalescing_key
+from node.replication.replica.messages import PEER_MESSAGE, HealthReport, coalescing_key
 from node.replication.replica.ports import Send
 from node.replication.replica.replica import Replica
 from node.replication.runtime.append_order import AppendOrder
@@ -50,6 +50,8 @@ class ReplicaTransport:
         self._last_encoded: tuple[object, bytes] = (None, b"")
         self._messages_unsent = 0
         self._appends = AppendOrder()
+        self._health: HealthReport | None = None
+        self._uninformed_peers: set[bytes] = set()
 
     @property
     def messages_dropped(self) -> int:
@@ -91,6 +93,17 @@ class ReplicaTransport:
         assert self.network is not None, "the transport has been started"
         self.network.flush()
 
+    def report_health(self, report: HealthReport) -> None:
+        """Send this node's health to the connected peers that do not know it yet."""
+        network = self.network
+        if network is None:
+            return
+        if report != self._health:
+            self._health, self._uninformed_peers = report, set(network.connected)
+        for peer in list(self._uninformed_peers):
+            if not network.is_connected(peer) or network.send(peer, encode(report)):
+                self._uninformed_peers.remove(peer)
+
     def update_peers(self) -> None:
         """Apply a change of the members or of their configured addresses."""
         assert self.network is not None, "the transport has been started"
@@ -108,6 +121,9 @@ class ReplicaTransport:
         except Malformed as error:
             self.on_problem("malformed", str(error), sender)
             return
+        if isinstance(message, HealthReport):
+            self._monitor.on_health_report(sender, message)
+            return
         if isinstance(message, AppendReply | AppendRefused):
             self._appends.on_response(sender, message)
         self._driver.feed(partial(self._replica.receive, sender, message))
@@ -118,6 +134,7 @@ class ReplicaTransport:
         self._log(peer, log.info, "peer connected", version=version)
         self._monitor.on_connected(peer)
         self._appends.on_connected(peer)
+        self._uninformed_peers.add(peer)
         self._driver.feed(partial(self._replica.on_connected, peer, version))
 
     def on_problem(self, code: str, detail: str, peer: bytes) -> None:

@@ -107,6 +107,11 @@ class FsyncMonitor:
                     self._slow[store].append((now_s, duration_s))
                     self._log("slow disk sync", store, duration_s)
 
+    @property
+    def has_slow_disk(self) -> bool:
+        """True if `get_slow_disk` reports any store."""
+        return any(self.get_slow_disk(store) is not None for store in self._slow)
+
     def get_slow_disk(self, store: Store) -> SlowDisk | None:
         """Return how slow a store's disk has been within `WINDOW_S`, or None if it was fast."""
         now_s = self._clock()

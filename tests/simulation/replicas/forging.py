@@ -104,6 +104,8 @@ class Forger:
                 return min(max(number + self._tape.choice(OFFSETS), kind.ge or 0), NUMBER_MAX)
             case inspect.BoolType():
                 return bool(self._tape.below(2))
+            case inspect.LiteralType():
+                return self._tape.choice(kind.values)
             case inspect.NoneType():
                 return None
         raise TypeError(f"no way is known to forge a {kind}")

@@ -22,6 +22,8 @@ SHORT_DURATIONS_S = {
     "own-node-frozen": 8,
     "overloaded-consumer": 5,
     "overloaded-provider": 5,
+    "relay-hostile": 3,
+    "slow-disk": 2,
 }
 """The scenarios that `make faults` runs."""
 

@@ -11,6 +11,7 @@ node's absence moves only its own share of the requests. The class of an error d
 4. A service's response is final. `SERVICE_ERRORS_MAX` errors in a row eject the node for that
    dataset, because its own credentials or route may be broken.
 5. An ejected node is only ranked lower, and the last node is never ejected.
+6. A node that reports a slow disk ranks below the healthy nodes, but above the ejected ones.
 """
 
 import asyncio
@@ -81,9 +82,10 @@ class LoadBalancer:
             key: The rendezvous key, or None to prefer the order in which the nodes were admitted.
         """
 
-        def score(node_id: NodeId) -> tuple[bool, bool, bytes]:
+        def score(node_id: NodeId) -> tuple[bool, bool, bool, bytes]:
             weight = b"" if key is None else sha256(key + node_id).digest()
-            return not self.is_responsive(node_id), self._is_ejected(node_id, grant), weight
+            is_silent = not self.is_responsive(node_id)
+            return is_silent, self._is_ejected(node_id, grant), self._is_slow(node_id), weight
 
         return sorted(self._list_nodes(grant), key=score)
 
@@ -135,6 +137,9 @@ class LoadBalancer:
 
     def _list_nodes(self, grant: Grant) -> Sequence[NodeId]:
         return list_serving_nodes(self._node.executed_view(), grant.request.provider)
+
+    def _is_slow(self, node_id: NodeId) -> bool:
+        return self._node.peer_monitor.get_health(node_id).has_slow_disk
 
     def _is_ejected(self, node_id: NodeId, grant: Grant) -> bool:
         ejections = (self._ejected.get(key) for key in _list_keys(node_id, grant))

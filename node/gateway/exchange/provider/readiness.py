@@ -45,17 +45,30 @@ class Readiness:
 
         A node in maintenance keeps serving unless another responds: refusing would be an outage.
         """
-        node, network = self._node, self._node.network
-        if node.in_maintenance and network is not None:
-            for sibling in list_siblings(self._node, self._department):
-                is_on_hold = node.peer_monitor.is_on_hold(NodeId(sibling))
-                is_skewed = sibling in node.peer_monitor.skew_ms  # it may defer to this node
-                if network.is_responsive(sibling) and not (is_on_hold or is_skewed):
-                    return "the provider's node is in maintenance"
+        node = self._node
+        if node.in_maintenance and self._has_healthy_sibling():
+            return "the provider's node is in maintenance"
         return (
             node.out_of_service
-            or node.cut_off_reason
+            or self._find_cut_off_reason()
             or find_clock_skew_reason(node, self._department)
+        )
+
+    def _find_cut_off_reason(self) -> str | None:
+        """Serve through a relay only as a last resort: it is slower, and long exports fail."""
+        node = self._node
+        if node.relays and node.follows_ledger and not self._has_healthy_sibling():
+            return None
+        return node.cut_off_reason
+
+    def _has_healthy_sibling(self) -> bool:
+        network, monitor = self._node.network, self._node.peer_monitor
+        return network is not None and any(
+            network.is_responsive(sibling)
+            and monitor.get_health(sibling).reaches_leader
+            and not monitor.is_on_hold(sibling)
+            and sibling not in monitor.skew_ms  # it may defer to this node
+            for sibling in map(NodeId, list_siblings(self._node, self._department))
         )
 
     async def wait_for_ledger(self, outcome: asyncio.Future[Any]) -> bool:
@@ -71,8 +84,6 @@ class Readiness:
             await asyncio.wait([outcome], timeout=POLL_S)
             if outcome.done():
                 return True
-            if self._node.cut_off_reason is not None and list_siblings(
-                self._node, self._department
-            ):
+            if self._node.cut_off_reason is not None and self._has_healthy_sibling():
                 break
         return False

@@ -71,7 +71,7 @@ CLIENTS = (
     bug(
         "a lost forwarded record is never resent",
         "R52",
-        ("node.replication.replica.mempool:Mempool._resend", "if remaining:", "if False:"),
+        ("node.replication.replica.mempool:Mempool.tick", "self._forward(overdue)", "pass"),
         (
             "node.replication.replica.mempool:Mempool.on_leader_changed",
             "if self._raft.leader is not None:",

@@ -13,8 +13,9 @@ import shutil
 import signal
 import ssl
 import subprocess
+import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
@@ -483,6 +484,24 @@ class Deployment:
         with self._firewall_rule(name, f"tcp sport {self[name].rpc_port} drop"):
             yield
 
+    def blocked_dialling(self, name: str, peer: str) -> AbstractContextManager[None]:
+        """Silence a node's connections to one peer. Those of the peer still work."""
+        rule = f"ip daddr {self[peer].host} tcp dport {self[peer].rpc_port} drop"
+        return self._firewall_rule(name, rule)
+
+    @contextmanager
+    def modified(self, behaviours: Mapping[str, str]) -> Iterator[None]:
+        """Restart nodes with modified software. The values are names from `modified_node`."""
+        script = str(Path(__file__).with_name("modified_node.py"))
+        for name, behaviour in behaviours.items():
+            self[name].launcher += (sys.executable, script, behaviour)
+        try:
+            self.restart(list(behaviours))
+            yield
+        finally:
+            assign_hosts(self.network, self.cluster)
+            self.restart(list(behaviours))
+
     @contextmanager
     def wide_area(self, round_trip_ms: float, *, loss_percent: int = 0) -> Iterator[None]:
         self.network.between_all(delay_ms=round_trip_ms / 2, loss=loss_percent)
@@ -530,13 +549,14 @@ class Deployment:
             self.restart(NODES)
 
     @contextmanager
-    def stalled_disk(self, name: str) -> Iterator[None]:
-        """Block a running node's syncs. It still answers pings."""
+    def stalled_disk(self, name: str, delay_ms: int = 600_000) -> Iterator[None]:
+        """Block each of a running node's syncs for a time. It still answers pings."""
         needs_tool("strace")
         process = self[name].process
         assert process is not None
         command = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync"]
-        command += ["-e", "inject=fdatasync,fsync:delay_enter=600s", "-p", str(process.pid)]
+        command += ["-e", f"inject=fdatasync,fsync:delay_enter={delay_ms}ms"]
+        command += ["-p", str(process.pid)]
         with subprocess.Popen(command) as tracer:
             try:
                 yield

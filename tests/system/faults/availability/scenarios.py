@@ -2,7 +2,7 @@
 
 A scenario reports what happened in an `Outcome`, and asserts no speed. Its duration is the time for
 which it keeps the fault, unless the situation dictates another. `SCENARIOS` also lists those of
-`sick_nodes` and `own_nodes`.
+`sick_nodes`, `relays` and `own_nodes`.
 """
 
 import subprocess
@@ -18,7 +18,7 @@ from support.cluster import DemoFailed, Department
 from support.write_load import offer, wait_for
 
 from cli.output import CommandError
-from system.faults.availability import overload, own_nodes, sick_nodes
+from system.faults.availability import overload, own_nodes, relays, sick_nodes
 from system.faults.availability.deployment import (
     ARCHIVE,
     ARCHIVE_BYTES,
@@ -434,6 +434,10 @@ SCENARIOS: dict[str, Scenario] = {
     "service-401": partial(sick_nodes.failing_service, status=401),
     "service-500": partial(sick_nodes.failing_service, status=500),
     "leader-link-down": sick_nodes.leader_link_down,
+    "relay-for-voter": relays.cut_link,
+    "relay-for-both-nodes": relays.both_nodes_cut_off,
+    "relay-one-way": relays.blocked_dialling,
+    "relay-hostile": relays.hostile_members,
     "database-full": sick_nodes.database_full,
     "dns-silent": sick_nodes.dns_silent,
     "primary-off": sick_nodes.primary_off,
@@ -448,6 +452,8 @@ SCENARIOS: dict[str, Scenario] = {
     "own-nodes-unready": own_nodes.both_unready,
     "overloaded-consumer": overload.overloaded_consumer,
     "overloaded-provider": overload.overloaded_provider,
+    "slow-disk": sick_nodes.slow_disk,
+    "slow-disk-at-leader": sick_nodes.slow_disk_at_leader,
     "returning-voter": returning_voter,
     "lookup-cost": lookup_cost,
 }

@@ -120,6 +120,45 @@ def failing_service(
     return outcome
 
 
+def slow_disk(applications: Applications, duration_s: float, node: str = SECOND_NODE) -> Outcome:
+    """Each sync takes 300 ms at one node."""
+    deployment = applications.deployment
+    _wait_for_both_nodes(deployment, applications.look_up)
+    before = run_load({applications.look_up: 8}, CONTROL_S)
+
+    def is_reported() -> bool:
+        time.sleep(0.2)
+        checks = deployment.get_status(node)["checks"]
+        return any(x["name"] == "disk-latency" and x["state"] != "ok" for x in checks)
+
+    with deployment.stalled_disk(node, delay_ms=300):
+        started_s = time.monotonic()
+        with OpenLoop({applications.look_up: 8}) as early:
+            wait_for(is_reported, "the node to notice its slow disk")
+        served_before = deployment.count_releases(node)
+        later = run_load({applications.look_up: 8}, duration_s)
+        served = deployment.count_releases(node) - served_before
+        outcome = Outcome(early.samples + later, baseline=before)
+        outcome.recovery_s = measure_recovery_s(
+            before, outcome.required, started_s, time.monotonic()
+        )
+    if served:
+        outcome.violations.append(
+            f"the slow node still served {served:.0f} of {len(later)} lookups"
+        )
+    deployment.restart([node])  # or it would be avoided for another minute
+    return outcome
+
+
+def slow_disk_at_leader(applications: Applications, duration_s: float) -> Outcome:
+    """Each sync takes 300 ms at one node, which is also the leader."""
+    deployment = applications.deployment
+    while (leader := deployment.cluster.leader().name) != FIRST_NODE:
+        with deployment.killed(leader):  # a transfer could alternate between the other two
+            pass
+    return slow_disk(applications, duration_s, FIRST_NODE)
+
+
 # The consumer's node.
 
 

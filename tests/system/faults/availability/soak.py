@@ -35,6 +35,7 @@ TABLE_COLUMNS = 10
 RESTARTING = (
     *("power-loss", "killed-node", "rolling-restart", "lost-leader", "clock-ahead", "clock-behind"),
     *("own-node-killed", "own-node-stopped", "own-node-drained"),
+    *("relay-for-voter", "relay-one-way", "relay-hostile", "slow-disk", "slow-disk-at-leader"),
 )
 """Scenarios for the first half only, because a restart would hide a leak."""
 

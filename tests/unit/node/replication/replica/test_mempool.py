@@ -31,6 +31,7 @@ class MempoolHarness:
         self.sent: list[tuple[NodeId, Any]] = []
         chain: Any = SimpleNamespace(find=lambda _: None)
         raft: Any = SimpleNamespace(role=Role.LEADER, leader=LEADER)
+        chain.tip = SimpleNamespace(voters=SimpleNamespace(voters=(LEADER, HONEST)))
         limits = QueueLimits(records_max=records_max, bytes_max=10**6, resend_ticks=3)
         self.mempool = Mempool(
             node_id=LEADER,
@@ -128,3 +129,14 @@ def test_nonce_of_expired_record_cannot_be_reused(tmp_path: Path) -> None:
     outcome = builder.put(record)
     assert isinstance(outcome, ports.Rejected) and outcome.code == "replayed"
     builder.close()
+
+
+@pytest.mark.parametrize(("sender", "queued_count"), [(HONEST, 6), (GREEDY, 5)])
+def test_only_a_voter_has_a_separate_quota_for_relayed_records(
+    sender: NodeId, queued_count: int
+) -> None:
+    harness = MempoolHarness(records_max=9)
+    harness.mempool.receive(sender, RAWS[:8], "from-relay")
+    harness.mempool.receive(sender, RAWS[8:9])
+    harness.complete_checks(valid=True)
+    assert harness.mempool.queued_count == queued_count

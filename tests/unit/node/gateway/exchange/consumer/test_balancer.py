@@ -35,6 +35,13 @@ def test_failed_source_ejects_node_only_for_its_dataset() -> None:
     assert (nodes.rank(PEOPLE, None), nodes.rank(CARS, None)) == ([B, A], [A, B])
 
 
+def test_node_with_a_slow_disk_ranks_between_healthy_and_ejected_nodes() -> None:
+    nodes = FakeBalancer(A, B, C)
+    nodes.record_error(A, PEOPLE, "source-unavailable")
+    nodes.slow.add(B)
+    assert nodes.rank(PEOPLE, None) == [C, B, A]
+
+
 def test_last_node_is_not_ejected() -> None:
     nodes = FakeBalancer(A, B)
     send(nodes, {A: ["not-ready"], B: ["not-ready"]})
