@@ -16,7 +16,7 @@ from cli.output import CommandError, collapse_whitespace, error_console
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, trust_ca
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
-from common.proxy import InvalidProxy, select_proxy
+from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
 from common.tokens import InvalidToken, read_token
 
 CHECK_TIMEOUT_S = 3_600.0
@@ -230,6 +230,9 @@ _TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry t
 
 def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
     may_have_been_sent = not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout)
+    code = "no-response" if may_have_been_sent else "unreachable"
+    if message := describe_proxy_failure(url, error):
+        return CommandError(message, get_tls_remedy(error) or PROXY_REMEDY, code=code)
     fault = diagnose(error)
     remedy = get_tls_remedy(error) or fault.remedy
     if fault is ConnectionFault.REFUSED:
@@ -237,9 +240,7 @@ def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
     elif url.startswith("http:") and isinstance(error, httpx2.RemoteProtocolError):
         remedy = _TLS_REMEDY
     return CommandError(
-        f"{url} cannot be reached: {str(error) or type(error).__name__}",
-        remedy,
-        code="no-response" if may_have_been_sent else "unreachable",
+        f"{url} cannot be reached: {str(error) or type(error).__name__}", remedy, code=code
     )
 
 
@@ -264,9 +265,14 @@ def _response_error(response: httpx2.Response) -> CommandError:
         text = f"{code}: {problem['title']} ({problem['detail']})"
         return CommandError(text, problem["remedy"], code=code)
     except (ValueError, KeyError, AttributeError):
+        if response.status_code == 407:
+            return CommandError("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
         if response.status_code in (502, 503, 504):
             text = f"a proxy got no response from the node (status {response.status_code})"
-            return CommandError(text, _UNREACHABLE_REMEDY, code="no-response")
+            remedy = _UNREACHABLE_REMEDY
+            if select_proxy(str(response.url)) is not None:
+                remedy += f" {PROXY_REMEDY}"
+            return CommandError(text, remedy, code="no-response")
         return CommandError(f"status {response.status_code} from {response.url}", "Is this a node?")
 
 

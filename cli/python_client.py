@@ -13,7 +13,7 @@ from cli.client import TIMEOUT_S, connect, load_credentials
 from cli.output import CommandError, ExitCode
 from common.ca_bundle import load_ca_bundle
 from common.client import concordat_client
-from common.proxy import select_proxy
+from common.proxy import PROXY_REMEDY, describe_proxy_failure, select_proxy
 from common.tokens import read_token
 
 RETRY_PERIOD_S = 10.0
@@ -60,6 +60,9 @@ def connect_python_client(
     except httpx2.InvalidURL as error:
         raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
     except concordat_client.ConcordatError as error:
+        is_unreachable = isinstance(error, concordat_client.NodeUnreachable)
+        if is_unreachable and (message := describe_proxy_failure(url)):
+            raise CommandError(message, PROXY_REMEDY, code=error.code) from None
         findings = (
             concordat_client.InvalidProof,
             concordat_client.LedgerForked,

@@ -6,8 +6,23 @@ from collections.abc import Mapping
 
 import httpx2
 
+from common.connection_faults import ConnectionFault, diagnose
+
 NO_PROXY_DEFAULT = "localhost, 127.0.0.0/8, ::1"
 """Hosts that are reached directly if NO_PROXY is not set."""
+
+
+PROXY_REMEDY = (
+    "Check the proxy and its log. It is set in http_proxy or https_proxy, in lower or upper case. "
+    "To connect directly, list the host in NO_PROXY."
+)
+
+_FIRST_HOP_FAULTS = (
+    ConnectionFault.REFUSED,
+    ConnectionFault.NO_ROUTE,
+    ConnectionFault.UNKNOWN_HOST,
+    ConnectionFault.DNS_FAILURE,
+)
 
 
 class InvalidProxy(ValueError):
@@ -31,6 +46,21 @@ def select_proxy(url: str) -> httpx2.URL | None:
             if value := os.environ.get(name):
                 return parse_proxy_url(name, value)
     return None
+
+
+def describe_proxy_failure(url: str, error: httpx2.HTTPError | None = None) -> str | None:
+    """Describe a request that got no response through a proxy, or return None if it used none.
+
+    The text omits the proxy's password. Its remedy is `PROXY_REMEDY`.
+    """
+    proxy = select_proxy(url)
+    if proxy is None:
+        return None
+    name, fault = f"the proxy {proxy.netloc.decode()}", diagnose(error)
+    if fault in _FIRST_HOP_FAULTS:
+        return f"{name} cannot be reached: {fault.reason}"
+    detail = "" if error is None else f": {str(error) or type(error).__name__}"
+    return f"no response arrived through {name}{detail}"
 
 
 def get_no_proxy(environment: Mapping[str, str]) -> str:

@@ -40,7 +40,7 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=20s \
     CMD ["python3", "-c", "import http.client as c, ssl, tomllib; \
         http = tomllib.load(open('node.toml', 'rb')).get('http', {}); \
-        address = http.get('listen', '127.0.0.1:8400'); \
+        address = http.get('listen', '127.0.0.1:8400').replace('[::]', '127.0.0.1'); \
         tls = {'context': ssl._create_unverified_context()} if http.get('tls_certificate') else {}; \
         node = (c.HTTPSConnection if tls else c.HTTPConnection)(address, timeout=2, **tls); \
         node.request('GET', '/healthz'); \

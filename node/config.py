@@ -61,7 +61,7 @@ class NodeSection:
 class RpcSection:
     """Connections to other nodes."""
 
-    listen: str = _setting("0.0.0.0:7400", "host:port to listen on for peers (TLS 1.3)")
+    listen: str = _setting("[::]:7400", "host:port to listen on for peers (TLS 1.3)")
     address: str = _setting(
         "", "host:port advertised to peers if the node has moved; empty: the enrolled address"
     )

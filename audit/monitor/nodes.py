@@ -19,6 +19,7 @@ from audit.sources.live_source import create_client
 from audit.verify.resume import contains_checkpoint
 from audit.verify.verifier import SourceUnreadable
 from common.files import replace_file
+from common.proxy import describe_proxy_failure
 from ledger.anchors import Anchor
 from ledger.checkpoints import (
     Certificate,
@@ -89,7 +90,8 @@ def _fetch(node: WatchedNode, path: str, **params: int) -> bytes:
                     if len(body) > NOTE_BYTES_MAX or time.monotonic() > deadline_s:
                         raise SourceUnreadable("its response is too large or too slow")
         except httpx2.HTTPError as error:
-            raise SourceUnreadable(str(error) or type(error).__name__) from None
+            message = describe_proxy_failure(node.url, error) or str(error)
+            raise SourceUnreadable(message or type(error).__name__) from None
     return body
 
 

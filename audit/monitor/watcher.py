@@ -25,6 +25,7 @@ from audit.monitor.nodes import (
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged, read_status
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
+from common.proxy import describe_proxy_failure
 from ledger.anchors import Anchor
 from ledger.genesis import GenesisFile
 
@@ -154,7 +155,8 @@ class Watcher:
                         error = f"status {response.status_code}"
                         continue
             except httpx2.HTTPError as failure:
-                return type(failure).__name__  # the message may contain the URL, which is a secret
+                # The failure's message may contain the URL, which is a secret.
+                return describe_proxy_failure(url) or type(failure).__name__
             self.store.mark_delivered(finding.id)
             self.undelivered -= 1
         return error

@@ -18,7 +18,7 @@ from audit.verify.verifier import NodeUnreachable, SourceUnreadable
 from common import leveldb
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from common.connection_faults import ConnectionFault, diagnose
-from common.proxy import InvalidProxy, select_proxy
+from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
 from ledger import store_keys
 from ledger.types import LeafIndex
 
@@ -219,6 +219,8 @@ def create_client(url: str, token: str) -> httpx2.Client:
 
 
 def _transport_error(http: httpx2.Client, error: httpx2.TransportError) -> NodeUnreachable:
+    if message := describe_proxy_failure(str(http.base_url), error):
+        return NodeUnreachable(message, get_tls_remedy(error) or PROXY_REMEDY)
     message = f"{http.base_url} cannot be reached: {str(error) or type(error).__name__}"
     fault = diagnose(error)
     if fault is ConnectionFault.REFUSED:
@@ -228,6 +230,8 @@ def _transport_error(http: httpx2.Client, error: httpx2.TransportError) -> NodeU
 
 def _status_error(status: int) -> SourceUnreadable:
     """Convert an HTTP error status to an exception with a remedy."""
+    if status == 407:
+        return SourceUnreadable("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
     explanations = {
         401: (
             "it does not recognize this token",

@@ -50,6 +50,7 @@ from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica import ports
 from node.roles import ROLES
 from node.system.files import write_atomically
+from node.system.listener import format_address, to_dialable_host
 from node.web.handlers.context import DepartmentContext
 from node.web.tls_certificate import HttpCertificate
 from node.web.tokens import PREFIX
@@ -274,11 +275,10 @@ def _add_sample_api(registry: Path, address: str) -> None:
 @contextmanager
 def _serve_sample_api(registry: Path, listener: socket.socket) -> Iterator[None]:
     """Serve the sample API in a thread, where Uvicorn leaves the signal handlers alone."""
-    host, port = listener.getsockname()
+    host, port, *_ = listener.getsockname()
+    url = f"http://{format_address(to_dialable_host(host), port)}"
     # The port differs from the previous run's if `--http-listen` does.
-    config_editor.change_setting(
-        registry / "node.toml", "residence", "url", f"http://{host}:{port}"
-    )
+    config_editor.change_setting(registry / "node.toml", "residence", "url", url)
     app = sample_api.create_app(registry / "residents.db")
     config = uvicorn.Config(app, ws="none", lifespan="off", log_config=None, log_level="error")
     server = uvicorn.Server(config)

@@ -155,7 +155,7 @@ def _build_config_files(
     check_host_port("--rpc-address", rpc_address)
     rpc_listen = rpc_listen or _default_rpc_listen(rpc_address)
     check_host_port("--rpc-listen", rpc_listen)
-    http_listen = http_listen or ("0.0.0.0:8400" if tls else HttpSection().listen)
+    http_listen = http_listen or ("[::]:8400" if tls else HttpSection().listen)
     check_host_port("--http-listen", http_listen)
     files = {"https.crt": tls[0], "https.key": tls[1]} if tls else {}
     config = CONFIG_TEMPLATE.format(
@@ -225,7 +225,7 @@ def _default_rpc_listen(rpc_address: str) -> str:
     try:
         address = ip_address(host.strip("[]"))
     except ValueError:
-        return f"127.0.0.1:{port}" if host == "localhost" else f"0.0.0.0:{port}"
+        return f"127.0.0.1:{port}" if host == "localhost" else f"[::]:{port}"
     if address.is_loopback:
         return rpc_address
     return f"[::]:{port}" if address.version == 6 else f"0.0.0.0:{port}"

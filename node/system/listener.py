@@ -16,7 +16,7 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from typing import Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from node.errors import listen_error
 
@@ -34,22 +34,48 @@ def bind(purpose: str, host: str, port: int, *, setting: str) -> socket.socket:
     """Bind a socket without listening on it yet.
 
     Args:
+        host: An IP address or a host name, whose IPv4 address is preferred. `::` means all IPv4
+            and IPv6 addresses, on any machine.
         purpose: What the port is for, for the error message.
         setting: The setting that configures the address, for the error message.
 
     Raises:
         Unavailable: The address cannot be bound.
     """
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM)
-    listener.setblocking(False)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"  # noqa: S104 - all addresses were asked for
     try:
-        listener.bind((host, port))
+        family, address = min(resolve_host(host, port), key=lambda each: each[0] != socket.AF_INET)
+        with contextlib.ExitStack() as on_error:
+            listener = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
+            listener.setblocking(False)
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:  # the default depends on the system
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            listener.bind(address)
+            on_error.pop_all()
     except OSError as error:
-        listener.close()
-        raise listen_error(purpose, setting, f"{host}:{port}", error) from error
+        raise listen_error(purpose, setting, format_address(host, port), error) from error
     return listener
+
+
+def resolve_host(host: str, port: int) -> list[tuple[int, Any]]:
+    """Return a host's socket addresses, each after its family. Blocks, and raises `OSError`."""
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except UnicodeError:
+        raise socket.gaierror(socket.EAI_NONAME, "the host name is invalid") from None
+    return [(family, address) for family, *_, address in found]
+
+
+def format_address(host: str, port: int) -> str:
+    """Return "host:port", with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def to_dialable_host(host: str) -> str:
+    """Return the host at which this machine reaches a listener. Many containers have no `::1`."""
+    return "127.0.0.1" if host == "::" else host
 
 
 def enable_keepalive(

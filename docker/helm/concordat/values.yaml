@@ -11,9 +11,9 @@ image:
 # at each start. The ports of the pod follow from the two addresses.
 config:
   rpc:
-    listen: 0.0.0.0:7400
+    listen: "[::]:7400"
   http:
-    listen: 0.0.0.0:8400
+    listen: "[::]:8400"
   # Required if the department is the portal:
   # console:
   #   my_data_issuer: https://login.example/realms/citizens

@@ -85,7 +85,7 @@ def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--http-listen",
-            help="host:port of the HTTP API. Default: 127.0.0.1:8400, or 0.0.0.0:8400 with --tls.",
+            help="host:port of the HTTP API. Default: 127.0.0.1:8400, or [::]:8400 with --tls.",
         ),
         click.option(
             "--tls",

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from node.admin.doctor.external_systems import EXTERNAL_CHECKS, ExternalCheck
-from node.admin.doctor.running_node import NOT_RUNNING, check_running_node
+from node.admin.doctor.running_node import NOT_RUNNING, check_ip_version, check_running_node
 from node.admin.doctor.sources import check_all_sources
 from node.admin.server.setup import find_setup_errors
 from node.config import Config, load_config, load_hosted_config
@@ -49,6 +49,7 @@ async def _run_checks(
         in_thread(run_local_checks, config, now_ms=now_ms),
         _catch_errors("node", check_running_node(config, probe_all=probe_all)),
     )
+    external += await _catch_errors("address", check_ip_version(config))
     # Opening a store would never finish on a disk that has stalled.
     has_stalled = not is_healthy(check for check in running if check.name == "disk-latency")
     is_stopped = NOT_RUNNING in running and not has_stalled

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import socket
 import ssl
 import tempfile
 import time
@@ -30,6 +31,7 @@ from node.replication.storage.fsync_monitor import (
     get_slow_threshold_s,
 )
 from node.replication.storage.leveldb import is_locked
+from node.system.listener import resolve_host, to_dialable_host
 from node.system.threads import in_thread, run_in_daemon_thread
 from node.web.health.checks import (
     HealthCheck,
@@ -96,7 +98,7 @@ async def check_running_node(config: Config, *, probe_all: bool = True) -> list[
     disk, peers = await asyncio.gather(
         _probe_disk(config), _check_peers(config, probe, identity.node_id)
     )
-    return [*disk, node, *_check_peer_address(config, genesis, identity.node_id), *peers]
+    return [*disk, node, *_check_peer_address(config), *peers]
 
 
 async def _probe_disk(config: Config) -> list[HealthCheck]:
@@ -133,7 +135,9 @@ async def _check_http(config: Config) -> HealthCheck:
     url = f"http{'s' if context else ''}://{config.http.listen}"
     with contextlib.suppress(OSError, ValueError):  # ValueError: the status line is too long
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host, port, ssl=context)
+            reader, writer = await asyncio.open_connection(
+                to_dialable_host(host), port, ssl=context
+            )
             try:
                 writer.write(b"GET /healthz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
                 status_line = await reader.readline()
@@ -148,12 +152,42 @@ async def _check_http(config: Config) -> HealthCheck:
     return HealthCheck("node", "failed", f"it is running, but does not serve HTTP at {url}", remedy)
 
 
-def _check_peer_address(config: Config, genesis: GenesisFile, node_id: NodeId) -> list[HealthCheck]:
-    """Check that the advertised peer port is the one on which this node listens."""
+def _find_own_address(config: Config) -> str | None:
+    """Return the host:port to which other nodes connect, or None if it is unknown."""
     address = None
-    with contextlib.suppress(NodeError, LedgerError):
+    with contextlib.suppress(NodeError, LedgerError, OSError):
+        node_id = load_identity(config.path(config.node.keys)).node_id
+        genesis = load_genesis(config.path(config.node.genesis))
         _, address = find_department_and_address(config, genesis.genesis, node_id)
-    address = config.rpc.address or address
+    return config.rpc.address or address
+
+
+async def check_ip_version(config: Config) -> list[HealthCheck]:
+    """Check that this node listens on an IP version with which its address can be reached."""
+    host, port = parse_address("rpc.listen", config.rpc.listen)
+    if host == "::" or is_hosted(config) or (address := _find_own_address(config)) is None:
+        return []
+
+    def list_families() -> list[set[int]]:
+        endpoints = (parse_address("rpc.address", address), (host, port))
+        return [{family for family, _ in resolve_host(*each)} for each in endpoints]
+
+    try:
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            dialled, served = await run_in_daemon_thread(list_families)
+    except OSError:  # the name may be known only outside this network
+        return []
+    if dialled & served:
+        return []
+    version = "IPv6" if socket.AF_INET6 in dialled else "IPv4"
+    text = f"{address} has only {version} addresses, but this node listens on {config.rpc.listen}"
+    remedy = f'Set rpc.listen to "[::]:{port}" and restart the node, unless a gateway translates.'
+    return [HealthCheck("address", "warning", text, remedy)]
+
+
+def _check_peer_address(config: Config) -> list[HealthCheck]:
+    """Check that the advertised peer port is the one on which this node listens."""
+    address = _find_own_address(config)
     listen = config.rpc.listen
     if address is None or address.rpartition(":")[2] == listen.rpartition(":")[2]:
         return []

@@ -24,6 +24,7 @@ import aiohappyeyeballs
 from common.connection_faults import ConnectionFault, diagnose
 from node.config import parse_address
 from node.errors import LocalizedText
+from node.system.listener import to_dialable_host
 
 Address = tuple[int, Any]
 """A socket family and a socket address of that family."""
@@ -66,6 +67,7 @@ class Resolver:
             socket.gaierror: The name cannot be resolved, or the peer has too many pending lookups.
             TimeoutError: The lookup took longer than `timeout_s`.
         """
+        host = to_dialable_host(host)
         with contextlib.suppress(socket.gaierror):
             return self._resolve_blocking(host, port, flags=socket.AI_NUMERICHOST)
         host_port = (host, port)

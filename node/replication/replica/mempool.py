@@ -35,7 +35,7 @@ from consensus import Raft, Role
 from contracts.state_machine import Candidate, parse_candidate
 from ledger.attachments import ITEMS_MAX
 from ledger.quotas import FairQuota
-from ledger.records import RECORD_BYTES_MAX, Record
+from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from ledger.types import LeafIndex, NodeId
 from node.replication.replica import ports
 from node.replication.replica.chain import AppendedBlock, Chain

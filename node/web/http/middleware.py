@@ -57,6 +57,8 @@ class TrustedProxyMiddleware:
         """Serve one request."""
         if self._setting != self._node.config.http.trusted_proxies:
             self._configure(self._node.config.http.trusted_proxies)
+        if client := scope.get("client"):  # a listener on `::` reports IPv4 clients in IPv6 form
+            scope["client"] = client[0].removeprefix("::ffff:"), client[1]
         # Uvicorn's middleware handles the other two headers only.
         host = self._get_forwarded_host(Headers(scope=scope))
         if host and self._is_trusted(scope):

@@ -406,7 +406,7 @@ def test_hosted_department_moves_to_own_node(cluster: Cluster) -> None:
         client.close()
     moved.tokens = hosted.tokens
     path = moved.folder / "node.toml"
-    text = path.read_text().replace("0.0.0.0:7400", f"127.0.0.1:{rpc_port}")
+    text = path.read_text().replace("[::]:7400", f"127.0.0.1:{rpc_port}")
     path.write_text(text.replace("127.0.0.1:8400", f"127.0.0.1:{http_port}"))
     replacements = {"transport.example:7400": f"127.0.0.1:{rpc_port}"}
     renew = page_command(

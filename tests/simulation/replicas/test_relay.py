@@ -8,7 +8,7 @@ from ledger.records import RECORD_BYTES_MAX
 from node.replication.replica import ports
 from node.replication.replica.messages import Forward, RefusalNotice, Route
 from node.replication.replica.relay import WINDOW_RECORDS_MAX
-from simulation.replicas.clients import dataset_record
+from simulation.replicas.clients import build_record, dataset_record
 from simulation.replicas.clusters import leader, settled
 from simulation.replicas.world import Options, World
 
@@ -53,9 +53,10 @@ def test_record_is_accepted_although_all_relays_but_one_drop_it(origin_votes: bo
 def test_origin_learns_that_its_record_was_refused() -> None:
     """Otherwise one refused batch of receipts would hold up all later ones."""
     cut = CutLink()
-    assert cut.is_accepted(cut.submit(1))
-    same_name = cut.submit(1)
-    assert not cut.is_accepted(same_name)
+    department = cut.world.department_of[cut.origin]
+    record_id, with_unknown_key = build_record(6, 5, department, 1, key=1, real=False)
+    cut.world.submit(cut.origin, with_unknown_key)
+    assert not cut.is_accepted(record_id)
     assert cut.replica.is_idle
 
 

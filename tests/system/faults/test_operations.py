@@ -163,11 +163,9 @@ def change_port(machine: Machine, other: Machine) -> None:
     """Move a node to another port and announce the new address."""
     path = machine.root / STATE[1:] / "node.toml"
     text = path.read_text()
-    assert '[rpc]\nlisten = "0.0.0.0:7400"\n' in text
+    assert '[rpc]\nlisten = "[::]:7400"\n' in text
     path.write_text(
-        text.replace(
-            '"0.0.0.0:7400"\n', f'"0.0.0.0:7401"\naddress = "{machine.name}.example:7401"\n'
-        )
+        text.replace('"[::]:7400"\n', f'"[::]:7401"\naddress = "{machine.name}.example:7401"\n')
     )
     machine.run("systemctl restart concordat")
     machine.ready()

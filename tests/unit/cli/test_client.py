@@ -1,5 +1,6 @@
-"""No command sends a token to a node for which it was neither given nor saved."""
+"""Every command sends a token only to its own node, and names a proxy that fails."""
 
+import socket
 from pathlib import Path
 
 import click
@@ -10,7 +11,7 @@ from conformance.vectors.anchors import build_attack
 from support.command_tree import get_options, walk_commands
 from support.mirrors import mirror_branch
 
-from cli import contexts
+from cli import contexts, python_client
 from cli.main import main
 
 COMMANDS = {name: each for name, each in walk_commands() if "--token" in get_options(each)}
@@ -33,6 +34,8 @@ ARGUMENTS = NAMING_A_NODE | {
     "exchange find": "A-17",
 }
 """Arguments that cannot be derived from a command's parameters."""
+
+HANDLE_REQUEST = httpx2.HTTPTransport.handle_request
 
 Sent = set[tuple[str, str]]
 
@@ -132,3 +135,21 @@ def test_openings_and_ledger_never_share_a_token(more: str, sent: Sent) -> None:
     result = CliRunner().invoke(main, line.split())
     assert result.exit_code and "token" in result.output, result.output
     assert not sent
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_dead_proxy_is_named_instead_of_the_node(
+    name: str, sent: Sent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = ["--token", "given", *(() if name in NAMING_A_NODE else ("--url", "http://named"))]
+    run(name, *options)
+    monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", HANDLE_REQUEST)
+    monkeypatch.setattr(python_client, "RETRY_PERIOD_S", 0.001)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        proxy = f"127.0.0.1:{closed.getsockname()[1]}"
+        result = run(name, *options, http_proxy=f"http://me:hunter2@{proxy}", no_proxy="")
+    output = " ".join(result.output.split())
+    # Some commands refuse the made-up arguments before they connect.
+    assert (f"the proxy {proxy}" in output) == bool(sent), output
+    assert "node running" not in output and "hunter2" not in output

@@ -190,7 +190,7 @@ def test_only_department_without_node_signs_successor_genesis_here(tmp_path: Pat
 @pytest.mark.parametrize(
     ("address", "listens"),
     [
-        ("housing.example:7401", "0.0.0.0:7401"),
+        ("housing.example:7401", "[::]:7401"),
         ("127.0.0.1:7402", "127.0.0.1:7402"),
         ("localhost:7403", "127.0.0.1:7403"),
         ("[2001:db8::1]:7404", "[::]:7404"),

@@ -121,6 +121,13 @@ def test_changed_port_is_reported_until_address_is_updated(node_dir: Path) -> No
     assert "other nodes connect to" not in run_doctor(node_dir).output
 
 
+def test_ipv6_address_with_an_ipv4_listener_is_reported(node_dir: Path) -> None:
+    path = node_dir / "node.toml"
+    path.write_text(path.read_text().replace("[rpc]", '[rpc]\naddress = "[fd00::1]:7400"'))
+    [check] = (each for each in run_checks(path, probe_all=False) if each.name == "address")
+    assert "only IPv6" in check.text and "[::]" in check.remedy
+
+
 def test_permission_error_suggests_running_as_node_user(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -106,7 +106,7 @@ def test_replacement_creates_new_keys_and_moves_old_ones_aside(node_dir: Path) -
         ('listen = "127.0.0.1:7400"  # peers', "127.0.0.1:7521", ""),
         ('listen = "[::]:7411"', "[::]:7411", ""),
         ('address = "old.example:7411"\nlisten = "[::]:7411"', "[::]:7521", "new.example:7521"),
-        ("", "0.0.0.0:7521", ""),
+        ("", "[::]:7521", ""),
     ],
     ids=["same port", "forwarded", "moved before", "default"],
 )

@@ -140,3 +140,25 @@ def test_connection_accepted_during_shutdown_is_closed() -> None:
             await asyncio.wait_for(ended.wait(), 10)
 
     event_loop.run(close_at_once())
+
+
+needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+
+
+@pytest.mark.parametrize("has_ipv6", [pytest.param(True, marks=needs_ipv6), False])
+def test_all_addresses_include_ipv4_on_any_machine(
+    has_ipv6: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: has_ipv6)
+    with bind("peers", "::", 0, setting="rpc.listen") as listener:
+        listener.listen()
+        assert (listener.family == socket.AF_INET6) == has_ipv6
+        socket.create_connection(("127.0.0.1", listener.getsockname()[1])).close()
+
+
+@needs_ipv6
+def test_host_name_with_only_ipv6_addresses_is_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = socket.getaddrinfo("::", 0, type=socket.SOCK_STREAM)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    with bind("peers", "housing.example", 0, setting="rpc.listen") as listener:
+        assert listener.family == socket.AF_INET6

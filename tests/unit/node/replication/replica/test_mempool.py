@@ -5,6 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from support.factories import InMemoryConsortium
 from support.leveldb_ledger import LedgerBuilder, dataset
 

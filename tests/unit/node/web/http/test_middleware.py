@@ -45,6 +45,7 @@ async def echo(scope: Scope, receive: Receive, send: Send) -> None:
         ("127.0.0.1, ::1", "::1", True),
         ("127.0.0.1, ::1", "10.0.0.7", False),
         ("10.0.0.0/28", "10.0.0.7", True),
+        ("10.0.0.0/28", "::ffff:10.0.0.7", True),
         ("", "127.0.0.1", False),
     ],
 )
