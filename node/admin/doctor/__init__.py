@@ -49,7 +49,7 @@ async def _run_checks(
         in_thread(run_local_checks, config, now_ms=now_ms),
         _catch_errors("node", check_running_node(config, probe_all=probe_all)),
     )
-    external += await _catch_errors("address", check_ip_version(config))
+    external += await _catch_errors("node", check_ip_version(config))
     # Opening a store would never finish on a disk that has stalled.
     has_stalled = not is_healthy(check for check in running if check.name == "disk-latency")
     is_stopped = NOT_RUNNING in running and not has_stalled
