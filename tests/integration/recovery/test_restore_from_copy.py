@@ -68,7 +68,7 @@ def build_history(directory: Path) -> tuple[AgedConsortium, set[str]]:
     """Write the backups `early` and `late`. Also return the indexes that expired between them."""
     today_ms = last_midnight_ms()
     early_ms = quarter_start_ms(quarter_of(today_ms) - 2) + 80 * DAY_MS
-    plan = Plan(quarters=5, lookups=50, consents=2, retention_days=(300, 400), end_ms=early_ms)
+    plan = Plan(quarters=5, lookups=520, consents=2, retention_days=(300, 400), end_ms=early_ms)
     aged = build_aged_consortium(directory / "nodes", plan)
     provider = aged.cluster[PROVIDER]
     back_up(provider, directory / "early")
@@ -100,6 +100,19 @@ def replace_provider(aged: AgedConsortium, *, vault: Path, copy: Path) -> None:
     pass_proposal(aged.cluster, by=(CONSUMER, RECOUNTER), action="replace-node", **replacement)
     node.start()
     aged.cluster.wait_ready(node)
+
+
+def assert_access_logs_work(aged: AgedConsortium, *, has_later_openings: bool) -> None:
+    plan, expected = aged.history.plan, aged.history.list_visible_accesses(ADA)
+    found = aged.fetch_accesses(ADA)
+    assert [each.exchange_id for each in found] == [each.exchange_id for each in expected]
+    for access, original in zip(found, expected, strict=True):
+        # A case is shown only to the person whom the request named, which only the vault knows.
+        is_in_vault = has_later_openings or access.time_ms < plan.end_ms
+        assert access.case == (original.case if is_in_vault else None)
+    log = aged.fetch_access_log(BEN, period=plan.periods.stop)
+    assert any(entry["kind"] == "exchange" for entry in log["entries"]) == has_later_openings
+    assert log["is_incomplete"] != has_later_openings
 
 
 def assert_pages_work(aged: AgedConsortium) -> None:
@@ -157,11 +170,7 @@ def test_restored_provider_is_whole_when_it_is_ready(tmp_path: Path) -> None:
         for vault, copy in (("late", "early"), ("early", "late")):
             replace_provider(aged, vault=tmp_path / vault, copy=tmp_path / copy)
             assert not expired & list_indexes(aged.cluster[PROVIDER])
-            assert aged.fetch_accesses(ADA) == aged.history.list_visible_accesses(ADA)
-            log = aged.fetch_access_log(BEN, period=aged.history.plan.periods.stop)
-            has_tag_key = vault == "late"
-            assert any(entry["kind"] == "exchange" for entry in log["entries"]) == has_tag_key
-            assert log["is_incomplete"] != has_tag_key
+            assert_access_logs_work(aged, has_later_openings=vault == "late")
             assert_lookups_survive_another_failure(aged)
             assert_pages_work(aged)
             assert_clients_work(aged)
