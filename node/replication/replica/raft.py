@@ -422,14 +422,14 @@ class Proposer:
     def _awaits_learners(self, step: ConfigChange) -> bool:
         """Return True if the change would promote a learner that has not caught up.
 
-        Each retired voter may be replaced by such a learner. Its key may be lost or stolen, so its
+        A change that removes a retired voter never waits. Its key may be lost or stolen, so its
         vote must not outlast a replay of the ledger.
         """
         active = consortium.get_active_nodes(self._chain.view)
-        retired = [node for node in step.voters if node not in active]
+        if any(node not in active for node in step.voters):
+            return False
         learners = [node for node in step.incoming if node not in step.voters]
-        behind = [node for node in learners if not self._has_caught_up(node)]
-        return len(behind) > len(retired)
+        return not all(self._has_caught_up(node) for node in learners)
 
     def _has_caught_up(self, node: NodeId) -> bool:
         """Return True if a learner is responsive and lacks only the most recent blocks.

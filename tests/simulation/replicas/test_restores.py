@@ -131,6 +131,17 @@ def test_responsive_node_is_not_promoted_while_it_is_behind() -> None:
     until(world, lambda: world.voter_tracker.has_reached_target)
 
 
+def test_waiting_promotion_does_not_keep_retired_voter() -> None:
+    world = start_cluster(2, Options(nodes=5))
+    old = next(node for node in world.nodes if node != leader(world))
+    waiting = world.join("health", 2, start=False)
+    admit(world, waiting)
+    decide(world, ChangeVoters((waiting,), ()))
+    admit(world, world.join(world.department_of[old], 1, start=False), replaces=old)
+    until(world, lambda: old in world.disabled_keys)
+    assert old not in world.voter_tracker.in_force[0]
+
+
 def test_replacement_of_retired_voter_does_not_wait() -> None:
     world = start_cluster(2)
     old = next(node for node in world.nodes if node != leader(world))

@@ -90,8 +90,7 @@ spec:
             preStop:
               exec:
                 # A refusal would not keep the pod, but only skip the draining.
-                # Kubernetes stops the pod even if the hook fails, so a refusal would only skip the drain.
-                command: [concordat-node, maintenance, "on", --force, --force, --timeout-seconds, "{{ int .Values.drainTimeoutSeconds }}"]
+                command: [concordat-node, maintenance, "on", --force, --timeout-seconds, "{{ int .Values.drainTimeoutSeconds }}"]
         {{- if .Values.backup.enabled }}
         - name: backup
           command: [python3, /run/concordat/chart/backup.py]

@@ -11,7 +11,7 @@ from node.replication.runtime.lifecycle import Lifecycle
 
 
 def create_node(events: list[str]) -> Mock:
-    node = Mock(clock_guard=AsyncMock())
+    node = Mock(clock_guard=AsyncMock(), wait_until_caught_up=AsyncMock())
     node.clock_guard.run.return_value = None
     node.failed.done.return_value = False
     node.start = AsyncMock(side_effect=lambda *_, **__: events.append("node started"))
