@@ -161,8 +161,8 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
             yield _warn(text, remedy)
         if check_backup(hosted.config, owner.node.clock.now_ms()).state != "ok":
             text = LocalizedText("%(who)s has no recent backup", who=hosted.name)
-            remedy = f"`concordat-node backup FILE --config {quote(str(hosted.config.file))}`"
-            yield HealthCheck("backup", "warning", text, remedy)
+            command = f"`concordat-node backup FILE --config {quote(str(hosted.config.file))}`"
+            yield HealthCheck("backup", "warning", text, command)
 
 
 def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:

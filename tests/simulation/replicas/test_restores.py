@@ -132,7 +132,7 @@ def test_responsive_node_is_not_promoted_while_it_is_behind() -> None:
 
 
 def test_waiting_promotion_does_not_keep_retired_voter() -> None:
-    world = start_cluster(2, Options(nodes=5))
+    world = start_cluster(2, nodes=5)
     old = next(node for node in world.nodes if node != leader(world))
     waiting = world.join("health", 2, start=False)
     admit(world, waiting)

@@ -32,6 +32,7 @@ def test_entries_include_certificate_that_is_reported_but_not_stored(
 
     async def scenario() -> None:
         async with run_node(load_config(folder / "node.toml")) as department:
+            await department.node.wait_until_caught_up()
             transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 with monkeypatch.context() as patch:
