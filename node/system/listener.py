@@ -23,8 +23,13 @@ from node.errors import listen_error
 BACKLOG = 1_024
 """Length of the kernel's queue of connections that have not been accepted yet."""
 
-ACCEPTS_PER_ITERATION_MAX = 8
-"""The default for the connections that are accepted in one event loop iteration."""
+ACCEPT_BATCH_MIN = 8
+ACCEPT_BATCH_DIVISOR = 64
+"""One event loop iteration accepts up to 1/n of the connection limit, or `ACCEPT_BATCH_MIN`.
+
+Too few would leave requests in the kernel's queue, where an overloaded node cannot shed them. Too
+many would exhaust the file descriptors, because evicted connections close some iterations later.
+"""
 
 ACCEPT_BACKOFF_S = 0.1
 """Seconds to stop accepting after the system has run out of file descriptors."""
@@ -227,7 +232,6 @@ class Listener:
         handshake_s: float,
         close_s: float,
         opener: TransportOpener | None = None,
-        accepts_max: int = ACCEPTS_PER_ITERATION_MAX,
     ) -> None:
         """Configure the listener. It accepts connections after `start`.
 
@@ -237,7 +241,6 @@ class Listener:
             handshake_s: Timeout of the TLS handshake.
             close_s: Timeout of the TLS shutdown.
             opener: Creates the transports instead of the event loop.
-            accepts_max: Maximum connections accepted in one event loop iteration.
         """
         self._socket = listener
         self._make_protocol = make_protocol
@@ -246,7 +249,6 @@ class Listener:
         self._handshake_s = handshake_s
         self._close_s = close_s
         self._opener = opener
-        self._accepts_max = accepts_max
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         self._loop = asyncio.get_running_loop()
         self.connections = ConnectionTable()
@@ -274,7 +276,7 @@ class Listener:
         await asyncio.gather(*self._opening, return_exceptions=True)
 
     def _accept(self) -> None:
-        for _ in range(self._accepts_max):
+        for _ in range(max(ACCEPT_BATCH_MIN, self._connections_max() // ACCEPT_BATCH_DIVISOR)):
             try:
                 connection, address = self._socket.accept()
             except (BlockingIOError, ConnectionAbortedError):

@@ -21,9 +21,6 @@ from node.system.listener import ConnectionSlot, Listener
 from node.web.handlers.context import DepartmentContext
 from node.web.http.admission import connection_limit
 
-ACCEPTS_PER_ITERATION_MAX = 64
-"""Enough to empty the kernel's queue under overload. A request that waits there cannot be shed."""
-
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""
 
@@ -83,7 +80,6 @@ class HttpServer:
             connections_max=lambda: connection_limit(department.node.config.http),
             tls=tls,
             handshake_s=TLS_TIMEOUT_S,
-            accepts_max=ACCEPTS_PER_ITERATION_MAX,
             close_s=TLS_TIMEOUT_S,
         )
 
