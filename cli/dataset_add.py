@@ -152,7 +152,8 @@ def dataset_add(
         if any(each["name"] == chosen for each in client.pages(_PATH, publisher=department)):
             raise CommandError(
                 f"{department}/{chosen} is already published",
-                "Choose another name with --name, or use `concordat dataset change`.",
+                "Choose another name with --name, or use `concordat dataset change`. If this node "
+                "lacks its source, add that to node.toml; see docs/reference/sources.md.",
             )
         return chosen
 

@@ -13,8 +13,8 @@ NO_PROXY_DEFAULT = "localhost, 127.0.0.0/8, ::1"
 
 
 PROXY_REMEDY = (
-    "Check the proxy and its log. It is set in http_proxy or https_proxy, in lower or upper case. "
-    "To connect directly, list the host in NO_PROXY."
+    "Check the proxy and its log. It is set in http_proxy or https_proxy. To connect directly, "
+    "list the host in no_proxy. Upper-case names, such as NO_PROXY, apply if these are not set."
 )
 
 _FIRST_HOP_FAULTS = (

@@ -17,9 +17,11 @@
 5. Copying has its own lock, and leaves disk space for the next backups of the vault.
 """
 
+import os
 import re
 import shutil
 import sqlite3
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -35,7 +37,7 @@ from ledger import store_keys
 from ledger.errors import LedgerError
 from ledger.timestamps import LATEST_MS, format_time
 from node.admin.archive import extract_member, iter_members, sum_sizes, write_archive
-from node.admin.backup_key import AuthenticatedFile, find_backup_key, load_backup_key
+from node.admin.backup_key import AuthenticatedFile, load_backup_key
 from node.admin.progress import Progress
 from node.admin.recovery_key import RecoveryKey
 from node.admin.store_snapshot import locked_staging_directory, remove_path, take_snapshot
@@ -58,6 +60,7 @@ from node.system.files import (
     make_private_directory,
     remove_temporary_files,
     unavailable,
+    write_atomically,
 )
 from node.system.trusted_time import system_time_ms
 from node.web.health.checks import COPY_FAILED_FILE
@@ -72,8 +75,15 @@ SUFFIX = ".ledger-copy"
 CERTIFICATE_TIMEOUT_S = 15.0
 """How long a copy waits for its last block to be certified. That outlasts an election."""
 
+OPEN_COPIES_MAX = 256
+"""Copies that a restore opens in one directory. Further ones count as missing."""
+
+FINGERPRINTS_MAX = 16
+"""The latest copies that a node recognizes as its own. It replaces any other at once."""
+
 _CERTIFICATE_POLL_S = 0.25
 _DOCTOR_REMEDY = "Run `concordat-node doctor`, and follow its advice."
+_FINGERPRINTS_FILE = "ledger-copies"
 _MANIFEST = "ledger-copy.json"
 _MANIFEST_BYTES_MAX = 4096
 _STORE_MEMBER = re.compile(
@@ -157,15 +167,32 @@ def refresh_copy(
 
 
 def _is_recent(target: Path, config: Config, max_age_ms: float) -> bool:
-    """Decide by file times, because the node cannot decrypt its copy."""
-    if not target.is_file():
-        return False
-    written_s = target.stat().st_mtime
-    # After a new key or a successor ledger, the copy no longer fits the backups.
-    for path in (find_backup_key(config), config.path(config.node.genesis)):
-        if written_s < path.stat().st_mtime <= time.time():
-            return False
-    return abs(time.time() - written_s) * 1000 < max_age_ms
+    return (
+        target.is_file()
+        and _compute_fingerprint(target, config) in _read_fingerprints(config)
+        and abs(time.time() - target.stat().st_mtime) * 1000 < max_age_ms
+    )
+
+
+def _compute_fingerprint(copy: Path, config: Config) -> str:
+    """Identify a copy without decrypting it, which the node cannot do.
+
+    The result changes if the file does, and after a new backup key or a successor ledger.
+    """
+    ledger_id = load_genesis(config.path(config.node.genesis)).ledger_id
+    recipient, status = load_backup_key(config).recipient, copy.stat()
+    return f"{ledger_id.hex()} {recipient} {status.st_size} {int(status.st_mtime)}"
+
+
+def _read_fingerprints(config: Config) -> list[str]:
+    path = config.path(config.node.spool) / _FINGERPRINTS_FILE
+    return path.read_text("ascii", "replace").splitlines() if path.exists() else []
+
+
+def _remember_copy(copy: Path, config: Config) -> None:
+    latest = [*_read_fingerprints(config), _compute_fingerprint(copy, config)][-FINGERPRINTS_MAX:]
+    path = config.path(config.node.spool) / _FINGERPRINTS_FILE
+    write_atomically(path, "\n".join(latest).encode(), mode=0o600)
 
 
 def _write_copy(
@@ -198,6 +225,7 @@ def _write_copy(
     contents = [(_MANIFEST, msgspec.json.encode(manifest))]
     with atomic_writer(target, mode=0o600) as file:
         write_archive(file, key, contents, paths, created_ms=manifest.made_ms)
+    _remember_copy(target, config)
     return CopyOutcome("written", f"{target}  {manifest.describe()}", height)
 
 
@@ -309,17 +337,20 @@ def _converting_errors(path: Path) -> Iterator[None]:
 class CopyDirectory:
     """The ledger copies in a directory, opened while the command may still be root.
 
-    Which of them is needed is known only later, from the backup.
+    Which of them is needed is known only later, from the backup. The node's user may be able to
+    write to the directory, so links are not followed, and the number of files is limited.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
         self._files: dict[Path, IO[bytes] | OSError] = {}
         self._stack = ExitStack()
-        for file in self.path.glob(f"*{SUFFIX}"):
+        for file in sorted(self.path.glob(f"*{SUFFIX}"))[:OPEN_COPIES_MAX]:
             try:
-                if file.is_file():
-                    self._files[file] = self._stack.enter_context(file.open("rb"))
+                descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+                self._stack.callback(os.close, descriptor)
+                if stat.S_ISREG(os.fstat(descriptor).st_mode):
+                    self._files[file] = os.fdopen(descriptor, "rb", closefd=False)
             except OSError as error:
                 self._files[file] = error
 

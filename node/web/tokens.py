@@ -41,6 +41,7 @@ from ledger.types import Identifier
 from node.errors import ConfigInvalid
 from node.roles import Role
 from node.system.files import check_private, unavailable, write_atomically
+from node.system.trusted_time import system_time_ms
 
 PREFIX = "cct_"
 
@@ -57,6 +58,7 @@ class Token:
         datasets: The datasets that it is limited to, as "publisher/name". Empty for all.
         application: The application that a token of the role `app` belongs to, by default the
             token's name. None for all other roles.
+        created_at_ms: Unix time of creation, or 0 if it is unknown.
     """
 
     name: str
@@ -65,6 +67,7 @@ class Token:
     expires_at_ms: int
     datasets: tuple[str, ...] = ()
     application: str | None = None
+    created_at_ms: int = 0
 
     def __post_init__(self) -> None:
         if self.role == "app" and self.application is None:
@@ -164,7 +167,9 @@ class TokenStore:
         if (error := text_error(name)) is not None:  # it is the actor of the token's records
             raise ConfigInvalid(f"the token's name: {error}", remedy=InvalidText.remedy)
         secret = PREFIX + secrets.token_urlsafe(32)
-        new_token = Token(name, role, _digest(secret), expires_at_ms, datasets, application)
+        new_token = Token(
+            name, role, _digest(secret), expires_at_ms, datasets, application, system_time_ms()
+        )
         _validate_restrictions(new_token)
         with self._locked():
             if any(token.name == name for token in self._tokens.values()):
@@ -221,6 +226,7 @@ class TokenStore:
                     expires_at_ms=int(entry["expires_at_ms"]),
                     datasets=tuple(entry["datasets"]),
                     application=entry.get("application"),
+                    created_at_ms=int(entry.get("created_at_ms", 0)),
                 )
                 for entry in entries
             ]

@@ -1,6 +1,6 @@
 """`backup`, `backup-key`, `restore` and `restore-vault`: create and restore backups."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -158,7 +158,8 @@ def restore(
     from node.admin.ledger_copy import CopyDirectory
 
     key = read_recovery_key()
-    with file.open("rb") as stream, closing(CopyDirectory(copy_directory or file.parent)) as copies:
+    copies = None if no_ledger_copy else CopyDirectory(copy_directory or file.parent)
+    with file.open("rb") as stream, closing(copies) if copies else nullcontext():
         [directory] = become_owner(directory)
         result = restore_node(
             stream,
@@ -167,7 +168,7 @@ def restore(
             rpc_address=rpc_address,
             outside=outside,
             pkcs11=pkcs11,
-            copies=None if no_ledger_copy else copies,
+            copies=copies,
         )
     _print_losses(result.backup)
     click.echo("tokens:      those added since are gone, and those revoked since are valid again.")

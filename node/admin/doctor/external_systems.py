@@ -75,7 +75,8 @@ def _check_proxies(config: Config) -> list[HealthCheck]:
                 if proxy.ssl_context:
                     proxy.ssl_context.wrap_socket(connection, server_hostname=host).close()
         except (OSError, UnicodeError) as error:
-            remedy = f"{diagnose(error).remedy} It is set in outgoing.proxy or HTTPS_PROXY.".strip()
+            origin = "It is set in outgoing.proxy, http_proxy or https_proxy."
+            remedy = f"{diagnose(error).remedy} {origin}".strip()
             text = f"{host}:{port} cannot be reached: {error}"
             checks.append(HealthCheck("proxy", "warning", text, remedy))
         else:

@@ -180,8 +180,8 @@ class LostChanges:
     async def list_pending(self) -> list[str]:
         """Return those that may not have been repeated. Call it once the node has caught up.
 
-        The log has only names, so the next backup counts as the operator's confirmation. Revoked
-        tokens are listed even then, since a timer may have created that backup.
+        The log has only names, so the next backup counts as the operator's confirmation. A token
+        that is valid again is listed until it is revoked, since a timer may create that backup.
         """
         department = self.department
         gaps = await in_thread(department.vault.restore_state.list_gaps)
@@ -192,10 +192,13 @@ class LostChanges:
                 await in_thread(self._read_batch, gaps[-1])
         has_backup = (read_last_backup_ms(department.config) or 0) > gaps[-1].until_ms
         current = _compute_digests(department)
+        tokens = {_token_label(token): token for token in department.tokens.all()}
         pending = []
         for name, change in sorted(self._changes.items()):
-            if change == "removed":
-                is_pending = name in current and (name.startswith("token ") or not has_backup)
+            if change != "new" and name in tokens:
+                is_pending = tokens[name].created_at_ms <= gaps[-1].from_ms
+            elif change == "removed":
+                is_pending = not has_backup and name in current
             else:
                 is_pending = not has_backup and (change == "changed" or name not in current)
             if is_pending:

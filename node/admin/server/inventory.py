@@ -195,8 +195,9 @@ def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
             "published, but without a source on this node: %(names)s", names=format_names(missing)
         )
         remedy = LocalizedText(
-            "Add each to [sources] in %(file)s, and run `systemctl reload concordat`. If one is no "
-            "longer offered, your steward runs `concordat dataset withdraw`.",
+            "Add each to [sources] in %(file)s (see docs/reference/sources.md), and run `systemctl "
+            "reload concordat`. If one is no longer offered, your steward runs `concordat dataset "
+            "withdraw`.",
             file=department.config.file,
         )
         yield _warn(text, remedy)

@@ -11,9 +11,9 @@ resent. A duplicate is accepted only once, because the contracts check its key a
 that cannot reach the leader sends them through a voter (`node.replication.replica.relay`).
 
 *Queued* records are those that the leader has yet to propose, in order of arrival per node. The
-leader queues a record only after verifying its signature and then ignores further copies, so a
-corrupted copy cannot displace it. The queue is dropped when the leader steps down; the submitting
-nodes still have the records.
+leader queues a record only after verifying its signature and attachment, and then ignores further
+copies, so a corrupted copy cannot displace it. The queue is dropped when the leader steps down; the
+submitting nodes still have the records.
 
 Both sets are limited in records and bytes (`Capacity`). Beyond the limit a submission is refused,
 never silently dropped. Each application and each forwarding node has a fair quota of the capacity,
@@ -603,8 +603,12 @@ class Mempool:
             if (raw := self._pending.get(record_id)) is None:
                 continue
             candidate = Candidate(parse_record(raw), "", signature_valid=True)
-            refusal = self._chain.find_record_refusal(candidate, time_ms=time_ms)
-            if refusal is not None:
+            # A block that this node lacks may have accepted the record, and is dated in between.
+            earlier, refusal = (
+                self._chain.find_record_refusal(candidate, time_ms=each)
+                for each in (self._chain.tip.time_ms, time_ms)
+            )
+            if earlier is not None and refusal is not None and earlier.code == refusal.code:
                 self._settle_pending(record_id, ports.Rejected(refusal.code, refusal.detail))
 
     def _notify_origins(self, appended: AppendedBlock) -> None:
@@ -683,9 +687,8 @@ class Mempool:
         del self._submitted[raw]
         if location is not None:
             self._settle(record.record_id, ports.Accepted(*location))
-        elif verified is not None and not verified.signature_valid:
-            detail = "the signature does not match the key and header"
-            self._settle(record.record_id, ports.Rejected("bad-signature", detail))
+        elif verified is not None and (rejection := _find_corruption(verified)) is not None:
+            self._settle(record.record_id, rejection)
         else:
             if not self._pending.add(record, raw, tick=self._tick):
                 self._capacity.release(raw)  # already pending, with different bytes
@@ -780,7 +783,7 @@ class Mempool:
     def _enqueue(self, raw: bytes, sender: ports.Sender) -> None:
         """Queue a verified record if this node is the leader and it is not yet in the ledger."""
         verified = self._verification.get_verified(raw)
-        record = verified.record if verified is not None and verified.signature_valid else None
+        record = None if verified is None or _find_corruption(verified) else verified.record
         queued = (
             record is not None
             and self._raft.role is Role.LEADER
@@ -789,6 +792,18 @@ class Mempool:
         )
         if not queued:
             self._verification.evict_refused(raw)
+
+
+def _find_corruption(verified: Candidate) -> ports.Rejected | None:
+    """Check the parts of a record that its id does not cover, and that anyone could replace."""
+    record = verified.record
+    if record is None or not verified.signature_valid:
+        return ports.Rejected("bad-signature", "the signature does not match the key and header")
+    has_attachment = record.header.attached is not None or record.attached is not None
+    if has_attachment and not verified.attachment_valid:
+        detail = "the attachment is missing, or does not match the header and the lines"
+        return ports.Rejected("attachment-mismatch", detail)
+    return None
 
 
 def _item_count(record: Record) -> int:

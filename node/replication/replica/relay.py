@@ -3,8 +3,8 @@
 1. The origin sends new records to one relay. If nothing happens, it sends them to all relays, and
    uses the next one from then on. A relay that drops records therefore costs one resend.
 2. A relay passes records only to the leader, and nobody passes them on again.
-3. Each origin has a fair quota of what a relay passes on per window. The excess is dropped, and the
-   origin resends it.
+3. The recent origins have equal quotas of what a relay passes on per window, so no flood can take
+   another origin's. The excess is dropped, and the origin resends it.
 4. The leader counts relayed records apart from the relay's own (`Mempool.receive`).
 5. A relay tells its recent origins which records a block has refused. An origin believes that only
    if its own state refuses the record too.
@@ -13,9 +13,9 @@ Records are signed, and the origin learns of their acceptance from certified blo
 trust a relay. Nothing would prove the response to a read barrier, so those are never relayed.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 
-from ledger.quotas import FairQuota
 from ledger.records import RECORD_BYTES_MAX
 from ledger.types import NodeId
 
@@ -26,8 +26,7 @@ WINDOW_RECORDS_MAX = 500
 """Records that a relay passes on per window. One origin gets half at most."""
 
 WINDOW_BYTES_MAX = 2 * RECORD_BYTES_MAX
-"""Bytes that a relay passes on per window. One origin's half fits the largest record."""
-
+"""Bytes that a relay passes on per window. An origin's last record may exceed its quota."""
 
 ORIGIN_TICKS = 200
 """Ticks after its last record for which an origin is told of refusals."""
@@ -67,8 +66,8 @@ class RelayQuota:
     """Limits what a relay passes on for each origin (rule 3)."""
 
     def __init__(self) -> None:
-        self._records: FairQuota[NodeId] = FairQuota(WINDOW_RECORDS_MAX)
-        self._bytes: FairQuota[NodeId] = FairQuota(WINDOW_BYTES_MAX)
+        self._records: Counter[NodeId] = Counter()
+        self._bytes: Counter[NodeId] = Counter()
         self._window_end_tick = 0
         self._last_seen: dict[NodeId, int] = {}
 
@@ -86,10 +85,13 @@ class RelayQuota:
             self._records.clear()
             self._bytes.clear()
         self._last_seen[origin] = tick
+        origins = max(2, len(self.list_origins(tick=tick)))
+        records_max, bytes_max = WINDOW_RECORDS_MAX // origins, WINDOW_BYTES_MAX // origins
         admitted = []
         for raw in raws:
-            if not self._records.acquire(origin):
+            if self._records[origin] >= records_max or self._bytes[origin] >= bytes_max:
                 break
-            if self._bytes.acquire(origin, len(raw)):
-                admitted.append(raw)
+            self._records[origin] += 1
+            self._bytes[origin] += len(raw)
+            admitted.append(raw)
         return admitted

@@ -59,7 +59,10 @@ class CatchUp:
     def describe_progress(self) -> str:
         """Say how far a node that is behind has come. Anyone may see this."""
         if not self.blocks_behind:
-            return LocalizedText("this node cannot confirm yet that its ledger is up to date")
+            return LocalizedText(
+                "this node cannot confirm yet that its ledger is up to date; the members may not "
+                "have admitted it, or too few voters may be running"
+            )
         return LocalizedText(
             "this node is catching up with the ledger: block %(height)s of %(total)s; estimated "
             "time left: %(estimate)s",

@@ -206,8 +206,8 @@ PROBLEMS: dict[str, ErrorCode] = {
     "catching-up": Failure(
         "This node is new or restored, and has not caught up with the ledger yet. The request had "
         "no effect.",
-        "Try again later, or use another node. If it makes no progress, its operator can find the "
-        "cause with `concordat-node doctor`.",
+        "Try again later, or use another node. The members must admit it first. If it makes no "
+        "progress, its operator can find the cause with `concordat-node doctor`.",
         status=503,
         may_have_run=False,
     ),

@@ -258,7 +258,7 @@ BACKUP_STALE_MS = 3 * DAY_MS
 """Age of the last backup at which the check starts to warn."""
 
 
-_BACKUP_REMEDY = LocalizedText("Run `concordat-node backup FILE` now, and schedule it daily.")
+_BACKUP_REMEDY = LocalizedText("Run `concordat-node backup FILE` now, and schedule it.")
 
 
 def read_last_backup_ms(config: Config) -> int | None:

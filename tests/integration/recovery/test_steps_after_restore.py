@@ -32,6 +32,13 @@ from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
+REVIVED_TOKENS = ("removed token demo-auditor", "changed token demo-operator")
+
+
+def replace_token(department: DepartmentContext, name: str) -> None:
+    assert department.tokens.revoke(name)
+    department.tokens.add(name=name, role="operator", expires_at_ms=2**41)
+
 
 async def list_steps(department: DepartmentContext) -> str:
     """Return the warnings of the checks `department` and `backup`, with their remedies."""
@@ -76,12 +83,14 @@ async def host_transport(pair: Pair, folder: Path) -> None:
 async def lose_node_after_changes(pair: Pair, folder: Path) -> Path:
     """Back up the provider, change it, and admit its restored node without a vote."""
     old, backup = pair.provider, folder / "backup"
+    assert "department:" not in await list_steps(old)  # which waits until it can log changes
     log = AuditLog(old)
     for _ in range(2):  # one record does not hold all of the initial tokens and settings
         await log.flush()
     await asyncio.to_thread(create_backup, old.config.file, backup)
     assert await list_steps(old) == ""
     old.tokens.revoke("demo-auditor")
+    replace_token(old, "demo-operator")
     await log.flush()
     await _set_up_sample_grant([old, pair.consumer])
     await host_transport(pair, folder)
@@ -102,7 +111,7 @@ async def resolve_steps(pair: Pair, lost_key: bytes, backup: Path) -> None:
     resolved = (
         f"revoke-key {lost_key.hex()[:16]}",
         f"change-voters --join {node_id.hex()[:16]}",
-        "removed token demo-auditor",
+        *REVIVED_TOKENS,
         "none has been made yet",
     )
     steps = await list_steps(new)
@@ -110,8 +119,10 @@ async def resolve_steps(pair: Pair, lost_key: bytes, backup: Path) -> None:
         assert text in steps
     assert new.node.identity.record_key.hex()[:16] not in steps
     await asyncio.to_thread(create_backup, new.config.file, backup)
-    assert "removed token demo-auditor" in await list_steps(new)
+    steps = await list_steps(new)
+    assert [text for text in REVIVED_TOKENS if text not in steps] == []
     new.tokens.revoke("demo-auditor")
+    replace_token(new, "demo-operator")
     await _submit(new, "key.revoke", KeyRevoke(lost_key, "lost"), None)
     await pass_proposal(pair, ChangeVoters((node_id,), ()))
     steps = await list_steps(new)

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from ledger.records import RECORD_BYTES_MAX
+from ledger.records import RECORD_BYTES_MAX, parse_record, record_bytes
 from node.replication.replica import ports
 from node.replication.replica.messages import Forward, RefusalNotice, Route
 from node.replication.replica.relay import WINDOW_RECORDS_MAX
-from simulation.replicas.clients import build_record, dataset_record
+from simulation.replicas.clients import SHORT_LIVED_EVERY, build_record, dataset_record
 from simulation.replicas.clusters import leader, settled
 from simulation.replicas.world import Options, World
 
@@ -16,7 +16,7 @@ from simulation.replicas.world import Options, World
 class CutLink:
     """Five voters and a learner. The origin has lost its link to the leader."""
 
-    def __init__(self, *, origin_votes: bool = False) -> None:
+    def __init__(self, *, origin_votes: bool = False, settle_ms: int = 4_000) -> None:
         self.world = world = World(1, Options(nodes=6, voters=5))
         assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
         self.leader: Any = leader(world)
@@ -25,7 +25,7 @@ class CutLink:
         self.relays = tuple(node for node in others if node in world.voters and node != self.origin)
         self.replica = world.processes[self.origin].replica
         world.network.cuts |= {(self.origin, self.leader), (self.leader, self.origin)}
-        world.run(world.now_ms + 4_000)
+        world.run(world.now_ms + settle_ms)
         world.apply_input(self.origin, self.replica.set_relays, self.relays)
 
     def submit(self, number: int) -> Any:
@@ -69,6 +69,39 @@ def test_relay_cannot_make_the_origin_reject_a_valid_record() -> None:
     world.apply_input(cut.origin, cut.replica.receive, cut.relays[0], RefusalNotice((record_id,)))
     world.network.filters.clear()
     assert cut.is_accepted(record_id)
+
+
+def test_relay_cannot_make_the_origin_reject_a_record_that_was_accepted_in_time() -> None:
+    cut = CutLink(settle_ms=0)
+    world = cut.world
+    world.network.cuts |= {(relay, cut.origin) for relay in cut.relays}
+    record_id = cut.submit(SHORT_LIVED_EVERY - 1)
+    world.run(world.now_ms + 15_000)
+    assert world.processes[cut.leader].replica.chain.locate(record_id) is not None
+    world.apply_input(cut.origin, cut.replica.receive, cut.relays[0], RefusalNotice((record_id,)))
+    world.network.cuts -= {(relay, cut.origin) for relay in cut.relays}
+    assert cut.is_accepted(record_id)
+
+
+@pytest.mark.parametrize("attached", [None, b"another document"])
+def test_copy_with_another_attachment_does_not_displace_a_record(attached: bytes | None) -> None:
+    """A relay sees a record before the leader does, and the id does not cover the attachment."""
+    cut = CutLink()
+    world = cut.world
+    raw = dataset_record(world, cut.origin, 1)
+    record = parse_record(raw)
+    copies = (record_bytes(record.leaf_bytes, attached), raw)
+    world.network.force_deliver(cut.relays[0], cut.leader, Forward(copies, "from-relay"))
+    world.run(world.now_ms + 1_000)
+    assert world.processes[cut.leader].replica.chain.locate(record.record_id) is not None
+
+
+def test_colluding_origins_cannot_take_the_quota_of_another() -> None:
+    cut = CutLink()
+    for origin in cut.relays[1:]:
+        for size in (RECORD_BYTES_MAX // 2, RECORD_BYTES_MAX, 1_000):
+            cut.count_passed_on(origin, [bytes(size)] * 2)
+    assert cut.count_passed_on(cut.origin, [bytes(RECORD_BYTES_MAX)]) == 1
 
 
 @pytest.mark.parametrize(("size", "quota"), [(10, WINDOW_RECORDS_MAX // 2), (RECORD_BYTES_MAX, 1)])

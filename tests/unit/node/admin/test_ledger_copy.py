@@ -131,17 +131,35 @@ def test_copy_can_be_kept_elsewhere() -> None:
     assert "installed" in restore("--ledger-copy", "disk")
 
 
-def test_copy_is_refreshed_after_a_week_or_a_new_key() -> None:
-    for path in (OLD / "genesis.json", OLD / "keys/backup.key"):
-        os.utime(path, (0, 0))
-    for days, is_kept in ((6.9, True), (7.1, False)):
-        os.utime(COPY, (0, time.time() - days * 86_400))
-        assert ("kept from" in run_ok("backup", f"backups/{days}.backup", *CONFIG)) == is_kept
-    os.utime(COPY, (0, time.time() - 1))
+@pytest.mark.parametrize(("days", "is_kept"), [(6.9, True), (7.1, False)])
+def test_copy_is_refreshed_after_a_week(
+    days: float, is_kept: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    later_s = time.time() + days * 86_400
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    assert ("kept from" in run_ok("backup", "backups/another.backup", *CONFIG)) == is_kept
+
+
+def test_copy_is_refreshed_after_a_new_key() -> None:
     other = RecoveryKey.generate().format_for_paper()
     run_ok("backup-key", *CONFIG, stdin=other)
     run_ok(*BACK_UP)
     assert "verified, up to" in run_ok("backup", "--verify", BACKUP, stdin=other)
+
+
+def test_copies_in_two_directories_are_both_kept() -> None:
+    Path("disk").mkdir()
+    assert "up to block" in run_ok(*BACK_UP, "--ledger-copy", "disk")
+    assert "kept from" in run_ok(*BACK_UP)
+
+
+@pytest.mark.parametrize("change", [lambda: os.truncate(COPY, 0), lambda: flip_byte(COPY)])
+def test_changed_copy_is_replaced_by_the_next_backup(change: Callable[[], None]) -> None:
+    written_s = COPY.stat().st_mtime
+    change()
+    os.utime(COPY, (0, written_s + 60))
+    run_ok(*BACK_UP)
+    assert "installed" in restore()
 
 
 def rewrite_copy(
@@ -163,6 +181,7 @@ def put_member(name: str) -> None:
 
 UNUSABLE_COPIES: dict[str, Callable[[], object]] = {
     "is missing": COPY.unlink,
+    "symbolic link": lambda: COPY.symlink_to(COPY.rename("elsewhere").absolute()),
     "is truncated": lambda: os.truncate(COPY, 5_000),
     "damaged": lambda: flip_byte(COPY),
     "not authentic": lambda: COPY.write_bytes(pyrage.encrypt(b"", [KEY.identity.to_public()])),
@@ -182,6 +201,11 @@ def test_restore_replays_instead_of_using_a_bad_copy(reason: str) -> None:
     shown = restore()
     assert reason in shown and "replays the ledger" in shown and "replace-node" in shown
     assert not [*NEW.glob("data*"), *NEW.glob("spool/uses*")]
+
+
+def test_restore_does_not_wait_for_a_named_pipe() -> None:
+    os.mkfifo(COPY.with_stem("taxes"))
+    assert "installed" in restore()
 
 
 def test_verify_fails_for_a_damaged_copy() -> None:
