@@ -86,6 +86,7 @@ _DOCTOR_REMEDY = "Run `concordat-node doctor`, and follow its advice."
 _FINGERPRINTS_FILE = "ledger-copies"
 _MANIFEST = "ledger-copy.json"
 _MANIFEST_BYTES_MAX = 4096
+_STARTED_FILE = "ledger-copy-started"
 _STORE_MEMBER = re.compile(
     r"(ledger|indexes/[a-z0-9-]+@\d+@\d+)/(CURRENT|MANIFEST-\d+|\d+\.(ldb|sst|log))"
     rf"|ledger/{re.escape(DATABASE_FILE)}"
@@ -147,6 +148,7 @@ def refresh_copy(
             ledger = None
             if (data / "CURRENT").exists():
                 ledger = stack.enter_context(locked_staging_directory(data / "backup")) / "ledger"
+            stack.enter_context(_detecting_kills(spool))
             check_can_create(target)
             remove_temporary_files(target)
             if _is_recent(target, config, max_age_ms):
@@ -164,6 +166,19 @@ def refresh_copy(
         raise NodeError(message, remedy=remedy) from None
     (spool / COPY_FAILED_FILE).unlink(missing_ok=True)
     return outcome
+
+
+@contextmanager
+def _detecting_kills(spool: Path) -> Iterator[None]:
+    """Tell `doctor` if the previous copy was killed, in case every attempt ends that way."""
+    started = spool / _STARTED_FILE
+    if started.exists():
+        (spool / COPY_FAILED_FILE).touch(mode=0o600)
+    started.touch(mode=0o600)
+    try:
+        yield
+    finally:
+        started.unlink()
 
 
 def _is_recent(target: Path, config: Config, max_age_ms: float) -> bool:

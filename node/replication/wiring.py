@@ -23,7 +23,9 @@ def set_up_replication(lifecycle: Lifecycle, signer: RecordSigner) -> None:
     lifecycle.add_worker(block_fetcher.follow_members, start_immediately=True)
     lifecycle.add_worker(partial(complete_first_sync, node), start_immediately=True)
 
-    lifecycle.add_out_of_service_handler(SUCCESSOR_GENESIS_METHOD, create_genesis_handler(node))
+    lifecycle.add_rpc_handlers(
+        {SUCCESSOR_GENESIS_METHOD: create_genesis_handler(node)}, even_out_of_service=True
+    )
     lifecycle.add_worker(partial(watch_for_successor, node), start_immediately=True)
 
 

@@ -60,7 +60,7 @@ class Siblings:
                 not await node.certified_barrier(timeout_s=1)
                 or node.cut_off_reason
                 or not all(map(node.network.is_responsive, node_ids))
-                or not all(node.peer_monitor.get_health(each).reaches_leader for each in node_ids)
+                or not all(node.peer_monitor.get_health(each).is_ready for each in node_ids)
             ):
                 await asyncio.sleep(0.02)
 

@@ -10,6 +10,7 @@ from support.requirements import needs_tool
 
 UNIT = PROJECT / "docker" / "concordat.service"
 BACKUP_UNIT = UNIT.with_name("concordat-backup@.service")
+COPY_UNIT = UNIT.with_name("concordat-backup-copy@.service")
 
 
 def verify_unit(path: Path) -> str:
@@ -36,14 +37,14 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert "PrivateTemp" in verify_unit(unit)
 
 
-@pytest.mark.parametrize("suffix", [".service", ".timer"])
-def test_systemd_accepts_the_backup_units(suffix: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", sorted(path.name for path in UNIT.parent.glob("*@.*")))
+def test_systemd_accepts_the_backup_units(name: str, tmp_path: Path) -> None:
     needs_tool("systemd-analyze")
-    for unit in (BACKUP_UNIT, BACKUP_UNIT.with_suffix(".timer")):
+    for unit in UNIT.parent.glob("*@.*"):
         text = unit.read_text(encoding="utf-8")
         text = text.replace("/opt/concordat/bin/python3", sys.executable)
         (tmp_path / unit.name).write_text(text)
-    assert verify_unit(tmp_path / f"concordat-backup@mnt-backups{suffix}") == ""
+    assert verify_unit(tmp_path / name.replace("@", "@mnt-backups")) == ""
 
 
 def test_backup_has_the_sandbox_of_the_node() -> None:
@@ -52,7 +53,7 @@ def test_backup_has_the_sandbox_of_the_node() -> None:
         lines = text[text.index("UMask=") :].splitlines()
         return [line for line in lines if line and not line.startswith("#")]
 
-    assert read_sandbox(BACKUP_UNIT) == read_sandbox(UNIT)
+    assert read_sandbox(BACKUP_UNIT) == read_sandbox(COPY_UNIT) == read_sandbox(UNIT)
 
 
 def test_exposure_is_low() -> None:

@@ -30,6 +30,9 @@ from node.replication.credentials.identity import enrolment_path, load_genesis
 if TYPE_CHECKING:
     from node.admin.backup import Backup
 
+COPY_MAX_AGE_DAYS = 7
+"""The default age at which a backup refreshes the ledger copy."""
+
 _copy_directory_option = ledger_copy_option(
     "Where the ledger copy is kept. Default: FILE's directory.", envvar="CONCORDAT_LEDGER_COPY"
 )
@@ -45,7 +48,7 @@ _copy_directory_option = ledger_copy_option(
     "--ledger-copy-max-age",
     "max_age_days",
     type=click.FloatRange(min=0),
-    default=7,
+    default=COPY_MAX_AGE_DAYS,
     show_default=True,
     metavar="DAYS",
     help="The age at which the ledger copy is refreshed. 0 refreshes it now.",

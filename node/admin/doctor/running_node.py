@@ -181,7 +181,7 @@ async def check_ip_version(config: Config) -> list[HealthCheck]:
         return []
     version = "IPv6" if socket.AF_INET6 in dialled else "IPv4"
     text = f"{address} has only {version} addresses, but this node listens on {config.rpc.listen}"
-    remedy = f'Set rpc.listen to "[::]:{port}" and restart the node, unless a gateway translates.'
+    remedy = f'Set rpc.listen to "[::]:{port}" and restart the node, unless it is behind a proxy.'
     return [HealthCheck("address", "warning", text, remedy)]
 
 

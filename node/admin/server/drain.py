@@ -137,4 +137,4 @@ async def _request(config: Config, body: bytes) -> DrainStatus:
 def set_up_maintenance(lifecycle: Lifecycle, department: DepartmentContext) -> None:
     """Let the node's operator switch maintenance mode on and off."""
     handler = partial(handle_maintenance_request, department)
-    lifecycle.add_out_of_service_handler(MAINTENANCE_METHOD, handler)
+    lifecycle.add_rpc_handlers({MAINTENANCE_METHOD: handler}, even_out_of_service=True)

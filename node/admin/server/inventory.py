@@ -43,7 +43,7 @@ def set_up_inventory(lifecycle: Lifecycle, owner: DepartmentContext) -> None:
         responses = await asyncio.gather(*map(health.query_peer, siblings))
         comparisons = [
             _check_nodes_and_keys(owner, member, dict(zip(siblings, responses, strict=True))),
-            _check_seat(owner),
+            _check_replacement_votes(owner),
             _check_hosting(owner),
             *map(_check_datasets, owner.departments),
             *map(_check_applications, owner.departments),
@@ -111,7 +111,7 @@ def _check_nodes_and_keys(
         yield _warn(text, remedy)
 
 
-def _check_seat(owner: DepartmentContext) -> Iterator[HealthCheck]:
+def _check_replacement_votes(owner: DepartmentContext) -> Iterator[HealthCheck]:
     """Report a node that replaced a voter without its vote, until the voters change again."""
     view, node_id = owner.node.view(), owner.node.identity.node_id
     state = consortium.get_node(view, node_id)

@@ -37,7 +37,7 @@ TICK_S_MAX = 0.25
 """A longer tick is a pause of the process, which says nothing about its capacity."""
 
 LEASE_TICKS = 64
-"""Above the number of iterations that a lookup takes on a saturated event loop."""
+"""Must exceed the number of iterations that a lookup takes on a saturated event loop."""
 
 SAMPLES_MAX = 32
 """The expected hold time is the mean of this many of the latest ones."""
@@ -154,7 +154,7 @@ class AdmissionQueue:
         _, started_s = self._leases.pop(ticket)
         hold_s = self._ticked_s - started_s
         self._hold_times.append(hold_s)
-        # While every slot is used once, their number at most doubles or halves.
+        # The limit at most doubles or halves per round of requests.
         change = max(1 - hold_s / HOLD_TARGET_S, -0.5)
         if change < 0 or self._queues:
             self._slots = min(max(self._slots + change, SLOTS_MIN), SLOTS_MAX)

@@ -92,12 +92,12 @@ class RetentionEnforcer:
 
     async def prepare_to_serve(self) -> None:
         """Destroy what a restore has brought back, and then replace the outdated indexes."""
-        await in_thread(self._indexer.publisher.remove_superseded)
+        await in_thread(self._indexer.publisher.remove_expired_restored_indexes)
         with suppress(NodeError):  # the background tasks try again, and report it
             self._node.clock_guard.check()
             if self._vault.restore_state.is_locked:
                 await self.poll()
-            await self._indexer.update_copied()
+            await self._indexer.update_restored_indexes()
 
     async def run(self) -> None:
         """Call `poll` now and then periodically."""

@@ -22,10 +22,8 @@ from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
 from contracts.periods import get_cutoff_ms, get_grant_period
 from contracts.usage_index import get_latest_index, is_disclosed, must_recount
-from ledger.blocks import parse_block_header
 from ledger.codec import Format, encode
 from ledger.errors import LedgerError
-from ledger.store_keys import find_header, read_leaf
 from ledger.tree import hashes_of
 from ledger.types import HASH_BYTES
 from node.errors import Unavailable
@@ -48,6 +46,7 @@ from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
 from node.replication.replica import ports
+from node.replication.runtime.ledger_time import get_block_time_ms
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import NotCertified
 from node.system.threads import in_thread
@@ -121,7 +120,7 @@ class UsageIndexer:
                 return None  # this node may be missing blocks
             return await self._run_jobs(await in_thread(self._list_jobs))
 
-    async def update_copied(self) -> None:
+    async def update_restored_indexes(self) -> None:
         """Bring the indexes from a ledger copy up to date, at full speed and newest first."""
         department, deadline_s = self._author.department, time.monotonic() + COPY_UPDATE_S
         if not await in_thread(self._stores.list_ids, department):
@@ -183,13 +182,9 @@ class UsageIndexer:
         It is capped by the local clock, because a leader may postdate blocks, and a published index
         would then irrevocably disclose deferred accesses too early.
         """
-        get, newest = self._node.store.get, self._node.certificate
-        leaf_index = None if newest is None else find_header(get, newest.height)
-        if leaf_index is None:
-            return 0
-        return min(
-            parse_block_header(read_leaf(get, leaf_index)).time_ms, self._node.clock.now_ms()
-        )
+        node, newest = self._node, self._node.certificate
+        time_ms = 0 if newest is None else get_block_time_ms(node.store.get, newest.height)
+        return min(time_ms, node.clock.now_ms())
 
     def remove_expired_stores(self) -> bool:
         """Remove the stores and omission proofs with expired tags, of any provider. Blocking.

@@ -269,7 +269,7 @@ class IndexPublisher:
             if store_id.period not in retained or (has_left and store_id.is_expired(view)):
                 self._remove(store_id)
 
-    def remove_superseded(self) -> None:
+    def remove_expired_restored_indexes(self) -> None:
         """Remove the stores with expired tags that a ledger copy has brought back. Blocking.
 
         As on any node, a period's latest index stays until its replacement is published.

@@ -43,7 +43,6 @@ from node.replication.replica.effect_queue import EffectQueue
 from node.replication.replica.messages import (
     FORWARD_RECORDS_MAX,
     Forward,
-    ForwardRefused,
     PeerMessage,
     RefusalNotice,
     Route,
@@ -585,15 +584,8 @@ class Mempool:
         quota_owner: Sender = sender
         if route == "from-relay" and self._is_voter(sender):
             quota_owner = b"relayed by " + sender
-        refused_ids = []
         for raw in raws:
-            parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
-            if parsed_record.record is not None and not self._admit_forwarded(
-                raw, parsed_record, quota_owner
-            ):
-                refused_ids.append(parsed_record.record.record_id)
-        if refused_ids:
-            self._send(sender, ForwardRefused(tuple(refused_ids), retry_after_ms=1_000))
+            self._admit_forwarded(raw, quota_owner)
 
     def on_refusal_notice(self, sender: NodeId, notice: RefusalNotice, *, time_ms: int) -> None:
         """Reject the pending records that a relay names, if this node's state refuses them too."""
@@ -766,19 +758,18 @@ class Mempool:
             self._to_forward += raws
             return
         for raw in raws:
-            parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
-            self._admit_forwarded(raw, parsed_record, self._node_id)
+            self._admit_forwarded(raw, self._node_id)
 
-    def _admit_forwarded(self, raw: bytes, parsed_record: Candidate, sender: Sender) -> bool:
-        """Queue a record once it is verified. Returns False if its sender's quota is exhausted."""
-        if raw in self._forwarded:
-            return True
+    def _admit_forwarded(self, raw: bytes, sender: Sender) -> None:
+        """Queue a record once it is verified. Beyond the sender's quota, drop it: it is resent."""
+        parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
+        if parsed_record.record is None or raw in self._forwarded:
+            return
         if not self._forwarded.reserve(raw, raw, sender):
-            return False
+            return
         self._verification.request(raw, parsed_record, sender=sender)
         if self._verification.get_verified(raw) is not None:
             self._process_verified(raw)
-        return True
 
     def _enqueue(self, raw: bytes, sender: ports.Sender) -> None:
         """Queue a verified record if this node is the leader and it is not yet in the ledger."""

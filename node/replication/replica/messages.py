@@ -35,7 +35,7 @@ MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 
 
 Route = Literal["direct", "to-relay", "from-relay"]
-"""The part of the way to the leader that a `Forward` covers."""
+"""Which hop a `Forward` is on."""
 
 
 class Forward(Format, frozen=True, tag=100):
@@ -51,13 +51,6 @@ class Forward(Format, frozen=True, tag=100):
         Meta(min_length=1, max_length=FORWARD_RECORDS_MAX),
     ]
     route: Route = "direct"
-
-
-class ForwardRefused(Format, frozen=True, tag=101):
-    """Records that the leader cannot accept now, because its queue is full."""
-
-    record_ids: Annotated[tuple[Hash, ...], Meta(max_length=FORWARD_RECORDS_MAX)]
-    retry_after_ms: Natural
 
 
 class Cosignatures(Format, frozen=True, tag=102):
@@ -168,10 +161,13 @@ class HealthReport(Format, frozen=True, tag=109):
 
     Attributes:
         reaches_leader: False once the sender has had no leader for longer than an election takes.
+        is_ready: False while it is cut off, catching up, in maintenance or out of service for good.
+            The other nodes of its department then leave no exchanges to it.
         has_slow_disk: Whether the recent syncs of its ledger or its vault were slow.
     """
 
     reaches_leader: bool
+    is_ready: bool
     has_slow_disk: bool
 
 
@@ -184,7 +180,6 @@ class RefusalNotice(Format, frozen=True, tag=110):
 PeerMessage = (
     consensus_messages.AnyMessage
     | Forward
-    | ForwardRefused
     | Cosignatures
     | CertificateAnnouncement
     | PromiseResponse

@@ -49,7 +49,6 @@ from node.replication.replica.messages import (
     CertifiedBlocks,
     Cosignatures,
     Forward,
-    ForwardRefused,
     PeerMessage,
     PromiseRequest,
     PromiseResponse,
@@ -300,8 +299,6 @@ class Replica:
             case RefusalNotice():
                 now_ms = self._environment.clock.now_ms()
                 self._mempool.on_refusal_notice(sender, message, time_ms=now_ms)
-            case ForwardRefused():
-                pass  # pending records are resent anyway
             case Cosignatures():
                 self._peer_promises.on_signature(sender)
                 self._cosigner.receive_signatures(sender, message.checkpoints)

@@ -7,9 +7,9 @@ until the clocks reach it (docs/internals/decisions/0017).
 from contextlib import closing
 from itertools import islice
 
-from ledger.blocks import parse_block_header
+from ledger.blocks import find_block_time
 from ledger.checkpoints import parse_certificate
-from ledger.store_keys import CERTIFICATE, Get, find_header, prefix_end, read_leaf
+from ledger.store_keys import CERTIFICATE, Get, prefix_end
 from node.replication.runtime.node import Node
 from node.replication.runtime.peer_monitor import LEDGER_AHEAD_TOLERANCE_MS
 
@@ -28,8 +28,7 @@ def get_standstill_end_ms(node: Node) -> int | None:
 
 def get_block_time_ms(get: Get, height: int) -> int:
     """Return a block's Unix time, or 0 if the store does not have it."""
-    leaf_index = find_header(get, height)
-    return 0 if leaf_index is None else parse_block_header(read_leaf(get, leaf_index)).time_ms
+    return find_block_time(get, height) or 0
 
 
 def is_postdated(node: Node, *, height: int, time_ms: int) -> bool:

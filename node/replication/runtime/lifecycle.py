@@ -94,10 +94,6 @@ class Lifecycle:
         if reason is not None:
             raise RpcError("out-of-service", reason)
 
-    def add_out_of_service_handler(self, method: str, handler: RpcHandler) -> None:
-        """Serve an RPC method even while the node is out of service."""
-        self._rpc_handlers[method] = handler
-
     def add_worker(self, worker: Worker, *, start_immediately: bool = False) -> None:
         """Run a background task until the node shuts down.
 

@@ -410,7 +410,9 @@ class Node:
     def _on_step(self) -> None:
         self._observe_lag()
         health = HealthReport(
-            reaches_leader=not self.lag.has_lost_contact, has_slow_disk=self.fsyncs.has_slow_disk
+            reaches_leader=not self.lag.has_lost_contact,
+            is_ready=not (self.in_maintenance or self.status.is_final or self.cut_off_reason),
+            has_slow_disk=self.fsyncs.has_slow_disk,
         )
         self.peer_monitor.on_health_report(self.identity.node_id, health)
         self._transport.report_health(health)

@@ -70,7 +70,7 @@ ON_HOLD_TIME_MS = 0
 """The time with which a node on hold responds to pings, since it does not know the real one."""
 
 
-HEALTHY = HealthReport(reaches_leader=True, has_slow_disk=False)
+HEALTHY = HealthReport(reaches_leader=True, is_ready=True, has_slow_disk=False)
 """What is assumed of a node that has not reported its health."""
 
 

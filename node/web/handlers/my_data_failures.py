@@ -25,7 +25,7 @@ EXPLANATIONS: dict[FailureCause, _Explanation] = {
         "Try again later. `concordat-node doctor` on the provider's node gives the cause.",
     ),
     "busy": _Explanation(
-        ("busy", "source-overloaded", "source-timeout", "deadline-exceeded"),
+        ("busy", "node-overloaded", "source-overloaded", "source-timeout", "deadline-exceeded"),
         "Try again in a few minutes.",
     ),
     "not-granted": _Explanation(

@@ -14,7 +14,7 @@ from node.web.health.runtime_checks import HEALTH_METHOD, Health
 def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
     """Run the health checks in the background, and serve their results to `doctor`."""
     health = Health(lifecycle.node, issuer_keys)
-    lifecycle.add_out_of_service_handler(HEALTH_METHOD, health.serve)
+    lifecycle.add_rpc_handlers({HEALTH_METHOD: health.serve}, even_out_of_service=True)
     lifecycle.add_worker(health.run, start_immediately=True)
     lifecycle.add_worker(health.watch_peers, start_immediately=True)
     lifecycle.add_worker(health.lateness.run, start_immediately=True)

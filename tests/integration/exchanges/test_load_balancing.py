@@ -63,3 +63,21 @@ def test_node_with_a_wrong_clock_leaves_requests_to_its_sibling(
         assert sick.health.not_ready_reason() is None
 
     run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("state", ["catching up", "in maintenance"])
+def test_node_in_maintenance_keeps_serving_while_its_sibling_cannot(
+    tmp_path: Path, state: str
+) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        await nodes.start(SECOND)
+        first, second = nodes[FIRST].node, nodes[SECOND].node
+        if state == "catching up":
+            second.catch_up.completed.clear()
+        else:
+            second.in_maintenance = True
+        first.in_maintenance = True
+        for _ in range(4):
+            await exchange_for_case(nodes.pair(DESK), ADA, case="case")
+
+    run(tmp_path, scenario)

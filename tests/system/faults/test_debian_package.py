@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.faults, pytest.mark.extended]
 CHECKS = r"""
 apt-get install --yes --no-install-recommends --reinstall systemd /tmp/concordat.deb
 systemctl is-enabled concordat
-systemd-analyze verify --man=no concordat.service concordat-backup@mnt-backups.{service,timer}
+systemd-analyze verify --man=no concordat.service concordat-backup@mnt-backups.{service,timer} \
+    concordat-backup-copy@mnt-backups.service
 test "$(systemctl is-enabled concordat-backup@.timer)" = disabled
 systemctl enable concordat-backup@mnt-backups.timer
 

@@ -1,14 +1,16 @@
-"""Peers configured by host name stay reachable when one of their addresses is dead."""
+"""Peers are reachable by host names that have a dead address, or only IPv6 addresses."""
 
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 from support.write_load import offer, wait_for
 
+from node.admin.init import init_node
 from node.replication.credentials.identity import load_identity
 from system.faults.network import Network, assign_hosts
 
@@ -76,5 +78,29 @@ def test_cluster_forms_when_first_address_of_each_host_name_is_dead(
         cluster.wait_ready(transport)
         wait_for(lambda: not alarms(), "the alarm to end")
         transport.client("steward").post("/v1/datasets", offer("all-are-there"))
+    finally:
+        cluster.close()
+
+
+def test_cluster_forms_when_host_names_have_only_ipv6_addresses(
+    network: Network, hosts: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def init_with_default_listener(folder: Path, **options: Any) -> Any:
+        port = options.pop("rpc_listen").rpartition(":")[2]
+        return init_node(folder, **options | {"rpc_address": f"{folder.name}.city.test:{port}"})
+
+    monkeypatch.setattr("support.in_process_cluster.init_node", init_with_default_listener)
+    hosts.write_text("".join(f"::1 {name}.city.test\n" for name in TITLES))
+    cluster = Cluster(tmp_path, TITLES)
+    assign_hosts(network, cluster)
+    for each in cluster.departments.values():  # the switch carries only IPv4, so they share a host
+        each.host, each.launcher = cluster["housing"].host, cluster["housing"].launcher
+    try:
+        bootstrap_cluster(cluster)
+        for each in cluster.departments.values():
+            each.start()
+        for each in cluster.departments.values():
+            cluster.wait_ready(each)
+        cluster["transport"].client("steward").post("/v1/datasets", offer("all-are-there"))
     finally:
         cluster.close()

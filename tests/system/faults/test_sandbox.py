@@ -173,16 +173,22 @@ def test_timer_backs_up_to_the_chosen_destination(machines: list[Machine]) -> No
         assert provider.run_unchecked(line).returncode == 0, provider.run(show_log)
     assert "/mnt/backups/parks.backup" in provider.run(show_log)
     backup = provider.root / "mnt/backups/parks.backup"
-    assert backup.with_suffix(".ledger-copy").exists()
+    wait_for(backup.with_suffix(".ledger-copy").exists, "the ledger copy")
 
-    backup.unlink()
+    endless_copy = provider.root / "etc/systemd/system/concordat-backup-copy@.service.d/hang.conf"
+    endless_copy.parent.mkdir()
+    endless_copy.write_text("[Service]\nExecStart=sleep 600\n")
     [interval] = code_blocks("Schedule backups", "ini")
     drop_in = provider.root / "etc/systemd/system/concordat-backup@.timer.d/interval.conf"
     drop_in.parent.mkdir()
     drop_in.write_text(interval.replace("02:00", "*:*:0/5") + "AccuracySec=1\n")
     provider.run(page_line("systemctl daemon-reload"))
-    wait_for(backup.exists, "the timer")
-    provider.run("systemctl stop 'concordat-backup@*'")
+    for _ in range(3):  # by the last, a copy is hanging
+        backup.unlink()
+        wait_for(backup.exists, "the timer")
+    state = "systemctl show --property=ActiveState concordat-backup-copy@mnt-backups.service"
+    assert "activating" in provider.run(state)
+    provider.run("systemctl stop 'concordat-backup*'")
 
 
 def test_drop_in_of_the_hsm_guide(machines: list[Machine]) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 if __name__ == "__main__":  # before the slow imports: process 1 ignores SIGTERM by default
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 
-from node.admin.scheduled_backup import list_backup_commands
+from node.admin.scheduled_backup import list_backups
 from node.errors import NodeError
 
 HOUR_S = 3600
@@ -41,12 +41,13 @@ def back_up(backups: Path, errors: dict[str, str], *, due_s: float) -> dict[str,
         The error of each department whose last backup failed.
     """
     try:
-        commands = list_backup_commands(backups)
+        configs = list_backups(backups)
     except NodeError as error:
         return errors | {"the node": str(error)}
     current = {}
-    for file, command in commands.items():
+    for file, config in configs.items():
         department = file.stem
+        command = ["concordat-node", "backup", f"--config={config}", str(file)]
         try:
             if not file.exists() or file.stat().st_mtime < due_s:
                 subprocess.run(command, stderr=subprocess.PIPE, timeout=TIMEOUT_S, check=True)  # noqa: S603

@@ -65,7 +65,7 @@ class Readiness:
         network, monitor = self._node.network, self._node.peer_monitor
         return network is not None and any(
             network.is_responsive(sibling)
-            and monitor.get_health(sibling).reaches_leader
+            and monitor.get_health(sibling).is_ready
             and not monitor.is_on_hold(sibling)
             and sibling not in monitor.skew_ms  # it may defer to this node
             for sibling in map(NodeId, list_siblings(self._node, self._department))

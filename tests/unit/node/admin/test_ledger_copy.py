@@ -280,6 +280,13 @@ def test_hanging_or_killed_copy_harms_neither_backups_nor_the_previous_copy() ->
     assert not [*OLD.glob("data/backup/*"), *OLD.glob("spool/ledger-copy/*")]
 
 
+def test_doctor_reports_a_copy_that_is_killed_every_time() -> None:
+    script = PAUSED_COPY_SCRIPT.replace("SIGSTOP", "SIGKILL")
+    for _ in range(2):
+        subprocess.run([sys.executable, "-c", script, *map(str, REFRESH)], check=False)
+    assert "copy of the ledger failed" in get_backup_check()
+
+
 @pytest.mark.parametrize("is_foreseen", [True, False])
 def test_full_disk_leaves_the_backup_and_the_previous_copy(
     is_foreseen: bool, monkeypatch: pytest.MonkeyPatch

@@ -26,12 +26,16 @@ def test_broken_department_fails_the_run_but_no_other_backup(
         file.write('\n[hosted_departments]\nlost = "hosted/lost"\nparks = "hosted/parks"\n')
 
     with pytest.raises(SystemExit, match="the backup of lost failed"):
-        main(tmp_path)
-
+        main("backups", tmp_path)
     assert {path.stem for path in tmp_path.glob("*.backup")} == {"housing", "parks"}
+    assert not [*tmp_path.glob("*.ledger-copy")]
+
+    with pytest.raises(SystemExit, match="the backup of lost failed"):
+        main("ledger-copies", tmp_path)
+    assert (tmp_path / "parks.ledger-copy").exists()
 
 
 def test_missing_configuration_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     with pytest.raises(SystemExit, match=r"node\.toml"):
-        main(tmp_path)
+        main("backups", tmp_path)

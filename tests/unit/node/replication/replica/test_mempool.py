@@ -16,7 +16,6 @@ from ledger.types import NodeId
 from node.replication.replica import ports
 from node.replication.replica.effect_queue import DurableProgress, EffectQueue
 from node.replication.replica.mempool import Mempool
-from node.replication.replica.messages import ForwardRefused
 from node.replication.replica.settings import MempoolLimits, QueueLimits
 
 CONSORTIUM = InMemoryConsortium()
@@ -80,10 +79,9 @@ def test_garbage_and_forged_records_are_not_retained() -> None:
 def test_flooding_peer_leaves_capacity_for_other_peers() -> None:
     harness = MempoolHarness(records_max=9)
     harness.mempool.receive(GREEDY, RAWS[:8])
-    (peer, refused) = harness.sent.pop()
-    assert peer == GREEDY and isinstance(refused, ForwardRefused) and len(refused.record_ids) == 3
+    assert harness.cached == RAWS[:5]
     harness.mempool.receive(HONEST, RAWS[8:9])
-    assert not harness.sent, "while signatures are checked"
+    assert RAWS[8] in harness.cached, "while signatures are checked"
     harness.complete_checks(valid=True)
     assert harness.mempool.queued_count == 6
     harness.mempool.receive(HONEST, RAWS[9:10])
