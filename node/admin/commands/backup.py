@@ -62,7 +62,7 @@ def backup(
     no_ledger_copy: bool,
     max_age_days: float,
 ) -> None:
-    """Write an encrypted backup to FILE, and keep a ledger copy.
+    """Write an encrypted backup to FILE, and copy the ledger.
 
     FILE contains the configuration, tokens, source credentials, the vault and the vault's secret,
     but no signing keys. DEPARTMENT.ledger-copy, beside it, contains the ledger and the department's

@@ -187,7 +187,7 @@ def test_objects_that_departments_share_are_known() -> None:
     }
     assert set(SharedComponents.__dataclass_fields__) == {
         *("node", "outgoing", "issuer_keys", "bulkheads", "health", "witness_client"),
-        *("usage_stats", "reload_lock", "reload_sources"),
+        *("usage_stats", "reload_lock", "reload_sources", "admission"),
     }
 
 

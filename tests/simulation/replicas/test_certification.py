@@ -124,12 +124,12 @@ def test_certificate_is_not_shared_before_own_signature_is_durable(
     leader, late, down = sorted(
         world.nodes, key=lambda node: not world.processes[node].replica.is_leader
     )
-    may_sign = Replica._may_sign.fget
+    may_sign = Replica._is_active.fget
     assert may_sign is not None
     waiting = {late}
     monkeypatch.setattr(
         Replica,
-        "_may_sign",
+        "_is_active",
         property(lambda self: self._node_id not in waiting and may_sign(self)),
     )
     world.crash(down)
