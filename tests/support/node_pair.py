@@ -126,6 +126,7 @@ def run(
                 for name in names
             ]
             grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=TABLE_MODES))
+            await asyncio.gather(*(each.node.wait_until_caught_up() for each in services))
             try:
                 await scenario(Pair(services[0], services[1], grant_id, *services[2:]))
             # Stop while pending records can still be certified, or a failed test would hang.

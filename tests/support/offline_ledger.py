@@ -196,6 +196,7 @@ def _certify_tip(
     certificate = Certificate.of(checkpoint, signatures)
     buffer.put(store_keys.certificate_key(height), certificate.to_bytes())
     buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
+    buffer.put(store_keys.CAUGHT_UP_MARK, b"")
     log = RaftLog(buffer, store, ledger_id=checkpoint.ledger_id)
     start = LogPosition(height, chain.tip.term, _entry_hash(height))
     hard_state = HardState(log.hard_state().term, None, height)

@@ -29,6 +29,7 @@ from node.admin.server.app import make_app
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import RESUME, Chunk, Row
 from node.replication.peers.rpc import PeerUnavailable, ResponsePart
+from node.web.health.runtime_checks import HEALTH_METHOD
 
 pytestmark = pytest.mark.slow
 
@@ -48,7 +49,8 @@ def test_release_resumes_after_disconnect_under_same_receipt(
         calls: list[tuple[str, bytes]] = []
 
         async def breaking(peer: bytes, method: str, body: bytes, **how: Any) -> Any:
-            calls.append((method, body))
+            if method != HEALTH_METHOD:
+                calls.append((method, body))
             came = 0
             async with aclosing(honest(peer, method, body, **how)) as chunks:
                 async for chunk in chunks:

@@ -143,7 +143,10 @@ def test_data_directory_of_another_ledger_is_refused(tmp_path: Path) -> None:
         events = [json.loads(line)["event"] for line in said if not line.startswith("ready ")]
         if events[1] == "election campaign started":  # a sole voter often wins before it is logged
             del events[1]
-        assert events == ["node started", "leader elected", "leader lost", "node stopped"]
+        assert events == [
+            *("node started", "leader elected", "caught up with the ledger"),
+            *("leader lost", "node stopped"),
+        ]
         third = Cluster(tmp_path / "third", {"housing": "A third Housing Bureau"})
         third.folder.mkdir()
         bootstrap_cluster(third)

@@ -8,7 +8,6 @@ import html
 import json
 import re
 import shutil
-from contextlib import closing
 from pathlib import Path
 
 import httpx2
@@ -35,9 +34,7 @@ from support.in_process_cluster import get_recovery_key
 from support.proposals import pass_proposal
 
 from cli.output import CommandError
-from common import leveldb
 from contracts.calendars import DAY_MS
-from ledger import store_keys
 from node.admin.commands import main
 from node.privacy.usage_index.publisher import RECENT_INDEXES_MAX
 from node.replication.credentials.identity import load_identity
@@ -58,8 +55,6 @@ def list_indexes(node: Department) -> set[str]:
 
 
 def back_up(node: Department, directory: Path) -> None:
-    with closing(leveldb.DB(str(node.folder / "data"))) as store:
-        store.put(store_keys.CAUGHT_UP_MARK, b"")
     directory.mkdir()
     run("backup", directory / "backup", "--config", node.folder / "node.toml")
 

@@ -11,6 +11,7 @@ from support.service_pair import ServicePair, run_service_pair
 
 from node.gateway.exchange.provider.authorizer import RequestAuthorizer
 from node.replication.peers.rpc import PeerUnavailable, RpcError
+from node.web.health.runtime_checks import HEALTH_METHOD
 
 pytestmark = pytest.mark.slow
 
@@ -70,6 +71,8 @@ async def provider_forgets_the_exchange(harness: ServicePair) -> None:
     methods = []
 
     async def crash(peer: bytes, method: str, body: bytes, **options: Any) -> AsyncIterator[bytes]:
+        if method == HEALTH_METHOD:
+            raise PeerUnavailable("the poll is not part of this test")
         methods.append(method)
         if method == "resume":
             raise RpcError("unknown-exchange", "the node has restarted")

@@ -35,6 +35,7 @@ from node.gateway.exchange.provider.call_adapter import CallAdapter
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.gateway.sources.service import ServiceSource
 from node.replication.peers.rpc import RpcError
+from node.web.health.runtime_checks import HEALTH_METHOD
 
 pytestmark = pytest.mark.slow
 
@@ -275,7 +276,8 @@ def test_only_large_bodies_need_further_requests(
             assert network is not None
 
             async def recording(*given: Any, call: Any = network.call, **how: Any) -> Any:
-                methods.append(given[1])
+                if given[1] != HEALTH_METHOD:
+                    methods.append(given[1])
                 async for chunk in call(*given, **how):
                     yield chunk
 

@@ -97,7 +97,7 @@ def get_backup_check() -> str:
 def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("aged")
     build_aged_consortium(directory, Plan(quarters=2, grants=1, lookups=1))
-    edit_store(directory / PROVIDER, {store_keys.CAUGHT_UP_MARK: b"", PROMISE: b"a promise"})
+    edit_store(directory / PROVIDER, {PROMISE: b"a promise"})
     open_database(directory / PROVIDER / "data" / DATABASE_FILE, bytes(32), 0).close()
     return directory / PROVIDER
 
