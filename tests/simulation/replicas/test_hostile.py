@@ -81,8 +81,11 @@ def without_attachment(raw: bytes) -> bytes:
     return record_bytes(record.leaf_bytes, None if record.attached is None else b"other")
 
 
-def test_refused_copy_with_altered_attachment_does_not_reject_original() -> None:
-    """Members see records before execution, and a record's id covers only its header."""
+def test_refused_copy_with_altered_attachment_does_not_reject_original(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A record's id covers only its header, and a dishonest leader may propose any copy."""
+    monkeypatch.setattr("node.replication.replica.mempool._find_corruption", lambda _: None)
     world = World(1, Options(nodes=4, voters=3))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
