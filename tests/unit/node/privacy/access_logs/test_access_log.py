@@ -22,12 +22,10 @@ def test_future_block_timestamps_do_not_disclose_deferred_access(
         SimpleNamespace(now_ms=lambda: DAY_MS),
         SimpleNamespace(now_ms=lambda: 3 * DAY_MS),
     )
-    block = SimpleNamespace(time_ms=3 * DAY_MS)
     deferred = SimpleNamespace(disclosed_from_ms=2 * DAY_MS)
     monkeypatch.setattr(access_log, "get_grant", lambda *_: deferred)
     monkeypatch.setattr(access_log, "queried_subjects", lambda *_: {"Ada"})
-    for name, found in (("find_header", 7), ("read_leaf", b""), ("parse_block_header", block)):
-        monkeypatch.setattr(indexer, name, lambda *_, it=found: it)
+    monkeypatch.setattr(indexer, "get_block_time_ms", lambda *_: 3 * DAY_MS)
     node: Any = SimpleNamespace(
         clock=own,
         ledger_clock=ledgers,
