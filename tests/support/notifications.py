@@ -29,5 +29,9 @@ def configure_email(
 
 
 async def wait_for_catch_up(department: DepartmentContext, other: DepartmentContext) -> None:
-    while department.node.events.certified_height < other.node.events.certified_height:
+    """Wait until a node has the other's records and is ready. Until then, it sends no email."""
+    while (
+        department.node.events.certified_height < other.node.events.certified_height
+        or department.health.not_ready_reason() is not None
+    ):
         await asyncio.sleep(0.01)
