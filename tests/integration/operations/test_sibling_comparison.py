@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 from support.sibling_cluster import DESK, FIRST, SECOND, Siblings, run
 
-from node.admin.commands.tokens import token
+from node.admin.commands import main
 from node.admin.doctor.running_node import check_running_node
 from node.gateway.sources.config import load_sources
 from node.replication.peers import RpcError
@@ -52,11 +52,11 @@ def add_csv(nodes: Siblings, name: str) -> Path:
 async def token_is_revoked_at_one_node(nodes: Siblings) -> None:
     options = ["--config", str(nodes[FIRST].config.file)]
     scope = ["--role", "auditor", "--dataset", "a/b", "--dataset", "a/c"]
-    added = CliRunner().invoke(token, ["add", "guest", *scope, *options])
+    added = CliRunner().invoke(main, ["token", "add", "guest", *scope, *options])
     assert "other nodes" in added.stderr and len(added.stdout.split()) == 1
     copy_tokens_in_another_format(nodes)
     await wait_for_both(nodes, "ok")
-    revoked = CliRunner().invoke(token, ["revoke", "guest", *options])
+    revoked = CliRunner().invoke(main, ["token", "revoke", "guest", *options])
     assert "other nodes" in revoked.stderr and "tokens.json" in revoked.stderr
     await wait_for_both(nodes, "failed", "tokens.json")
     copy_tokens_in_another_format(nodes)

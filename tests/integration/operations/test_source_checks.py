@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from cli.dataset import dataset
+from cli.main import main
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,9 @@ class Registry:
 
     def run(self, command: str, body: dict[str, Any], *options: str) -> Result:
         login = {"CONCORDAT_URL": self.node.url, "CONCORDAT_TOKEN": self.node.tokens["steward"]}
-        return CliRunner().invoke(dataset, [command, "-", *options], json.dumps(body), env=login)
+        return CliRunner().invoke(
+            main, ["dataset", command, "-", *options], json.dumps(body), env=login
+        )
 
     def add(self, name: str, table: str, *options: str, answers: str = "") -> Result:
         """Run `dataset add` on a CSV file. `answers` follow those about settings and fields."""
@@ -55,7 +57,7 @@ class Registry:
     def run_on_node(self, *arguments: str, answers: str = "") -> Result:
         login = {"CONCORDAT_URL": self.node.url, "CONCORDAT_TOKEN": self.node.tokens["steward"]}
         config = f"--config={self.node.folder / 'node.toml'}"
-        return CliRunner().invoke(dataset, [*arguments, config], answers, env=login)
+        return CliRunner().invoke(main, ["dataset", *arguments, config], answers, env=login)
 
     def describe(self, name: str) -> Any:
         return self.node.client("steward").get(f"/v1/datasets/registry/{name}/description")

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from support.factories import InMemoryConsortium
 
-from cli.main import consortium
+from cli.main import main as concordat
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolledDepartment, parse_genesis_file
 from node.admin.backup_key import BackupKey, load_backup_key
@@ -61,12 +61,14 @@ def node_dir(tmp_path: Path) -> Path:
     genesis = tmp_path / "genesis.json"
     run = CliRunner().invoke
     enrolment = str(tmp_path / "housing.enrolment.json")
-    made = run(consortium, ["assemble", enrolment, "--title", "One", "-o", str(genesis)])
+    made = run(
+        concordat, ["consortium", "assemble", enrolment, "--title", "One", "-o", str(genesis)]
+    )
     assert made.exit_code == 0, made.output
     fingerprint = parse_genesis_file(genesis.read_bytes()).fingerprint
     options = ["--keys", str(tmp_path / "keys"), "--department", "housing"]
     options += ["--fingerprint", fingerprint, "-o", str(genesis)]
-    signed = run(consortium, ["sign", str(genesis), *options])
+    signed = run(concordat, ["consortium", "sign", str(genesis), *options])
     assert signed.exit_code == 0, signed.output
     return tmp_path
 
