@@ -436,8 +436,16 @@ def test_terminated_backend_interrupts_a_lookup(postgresql: Database, postgresql
     assert "due to administrator command" in str(found.value)
 
 
-def test_termination_is_reported_while_waiting_for_a_lock(postgresql: Database) -> None:
+def test_termination_is_reported_while_waiting_for_a_lock(
+    postgresql: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
     postgresql.run("CREATE TABLE awaited AS SELECT 1 AS id")
+    has_sent, fetchall = threading.Event(), psycopg.Cursor.fetchall
+
+    def report_and_fetch(cursor: psycopg.Cursor[Any]) -> list[Any]:
+        has_sent.set()
+        return fetchall(cursor)
+
     with (
         postgresql.source("awaited") as source,
         ThreadPoolExecutor(1) as pool,
@@ -445,7 +453,9 @@ def test_termination_is_reported_while_waiting_for_a_lock(postgresql: Database) 
     ):
         source.describe()
         writer.execute("LOCK awaited")
+        monkeypatch.setattr(psycopg.Cursor, "fetchall", report_and_fetch)
         lookup = pool.submit(read, source, [ID])
+        assert has_sent.wait(30)  # while it is sending, psycopg reports only the closed connection
         postgresql.wait_for("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted")
         with pytest.raises(SourceUnavailable, match="due to administrator command"):
             lookup.result()
