@@ -1,5 +1,6 @@
 """The ASGI application of a node: the API routes and the console inside the middleware."""
 
+from fastapi import FastAPI
 from starlette.types import ASGIApp
 
 from node.system.threads import in_thread
@@ -15,11 +16,15 @@ from node.web.http.middleware import (
 )
 
 
-def make_app(department: DepartmentContext) -> ASGIApp:
-    """Build the application. The last middleware added here is the first to see a request."""
+def make_app(department: DepartmentContext, api: FastAPI | None = None) -> ASGIApp:
+    """Build the application. The last middleware added here is the first to see a request.
+
+    Args:
+        api: The result of `create_api`, if the caller needs it too.
+    """
     console = department.config.console
     make_console = _load_console if console.enabled else None
-    app: ASGIApp = AdmissionMiddleware(create_api(department.node), department, make_console)
+    app: ASGIApp = AdmissionMiddleware(api or create_api(department.node), department, make_console)
     app = ConventionsMiddleware(app, has_console=console.enabled)
     app = GatewayErrorMiddleware(RequestMiddleware(app, department.node))
     return TrustedProxyMiddleware(SubPathMiddleware(app, console.root_path), department.node)

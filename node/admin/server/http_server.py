@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 
 import anyio.to_thread
 import uvicorn
+from fastapi.routing import iter_route_contexts
 from starlette.types import Message, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
@@ -20,6 +21,7 @@ from node.admin.server.app import make_app
 from node.system.listener import ConnectionSlot, Listener
 from node.web.handlers.context import DepartmentContext
 from node.web.http.admission import connection_limit
+from node.web.http.app import create_api
 
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""
@@ -57,7 +59,8 @@ class HttpServer:
         *,
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,
     ) -> None:
-        self._app = make_app(department)
+        self._api = create_api(department.node)
+        self._app = make_app(department, self._api)
         self._node = department.node
         config = uvicorn.Config(
             self._serve_request,
@@ -82,6 +85,15 @@ class HttpServer:
             handshake_s=TLS_TIMEOUT_S,
             close_s=TLS_TIMEOUT_S,
         )
+
+    async def build_routes(self) -> None:
+        """Build the routes, and let the node's other tasks run in between.
+
+        FastAPI would build them all during the first request. That blocks the event loop for about
+        an election timeout, so a leader could lose its leadership.
+        """
+        for _ in iter_route_contexts(self._api.routes):
+            await asyncio.sleep(0)
 
     async def serve(self) -> None:
         """Serve until `stop` is called and the requests in progress have finished."""

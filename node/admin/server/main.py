@@ -52,6 +52,7 @@ async def serve(
             hot_reload(department, certificate, sighup),
         ):
             server = HttpServer(department, http_socket, tls=lambda: certificate.context)
+            await server.build_routes()
             serving = asyncio.create_task(server.serve())
             _tune_garbage_collector()
             if ready is not None:

@@ -1,10 +1,13 @@
 """`server`: startup errors and readiness problems are reported with a remedy."""
 
 import asyncio
+import signal
 import tempfile
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
+import fastapi.routing
 import httpx2
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -103,3 +106,26 @@ def test_version_check_warns_if_node_was_not_restarted_after_upgrade(
     found = event_loop.run(checked())
     assert found.state == "warning" and found.remedy == "`systemctl restart concordat`"
     assert found.text == f"version {runtime_checks.VERSION} is running, but 99.0 is installed"
+
+
+def test_first_request_does_not_build_the_routes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That would block the event loop for about an election timeout."""
+    config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
+    build_field = Mock(wraps=fastapi.routing.create_model_field)  # type: ignore[attr-defined]
+    monkeypatch.setattr(fastapi.routing, "create_model_field", build_field)
+
+    async def play() -> None:
+        is_ready = asyncio.Event()
+        serving = asyncio.create_task(serve(config, ready=lambda _: is_ready.set()))
+        await is_ready.wait()
+        calls_at_startup = build_field.call_count
+        async with httpx2.AsyncClient(trust_env=False) as client:
+            response = await client.delete(f"http://{config.http.listen}/v1/openapi.json")
+        signal.raise_signal(signal.SIGTERM)
+        await serving
+        assert response.status_code == 405  # after all routes have been tried
+        assert build_field.call_count == calls_at_startup > 0
+
+    event_loop.run(play())
