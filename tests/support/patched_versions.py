@@ -7,6 +7,9 @@ from support.paths import PROJECT
 
 PACKAGES = ("ledger", "consensus", "contracts", "common", "audit", "node", "cli")
 
+TEMPORARY_BYTECODE = shutil.ignore_patterns("*.pyc.*")
+"""Files that another process is writing, and may rename before they are copied."""
+
 
 def make_patched_version(directory: Path, *changes: tuple[str, str, str]) -> tuple[str, ...]:
     """Copy and patch the source, and return a command prefix that runs the copy.
@@ -15,9 +18,9 @@ def make_patched_version(directory: Path, *changes: tuple[str, str, str]) -> tup
         changes: Triples of a file, the text to replace (which must occur once), and its
             replacement.
     """
-    ignored = shutil.ignore_patterns("__pycache__")
     for package in PACKAGES:
-        shutil.copytree(PROJECT / package, directory / package, ignore=ignored)
+        # The bytecode is copied too, so that only the patched files are compiled again.
+        shutil.copytree(PROJECT / package, directory / package, ignore=TEMPORARY_BYTECODE)
     for file, before, after in changes:
         path = directory / file
         text = path.read_text(encoding="utf-8")

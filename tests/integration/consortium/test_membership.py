@@ -73,17 +73,6 @@ def stop_and_verify(cluster: Cluster) -> None:
         verify(cluster.genesis, department.folder / "data")
 
 
-def add_delegate_token(department: Department) -> str:
-    output = run(
-        build_command(
-            "concordat-node",
-            *("token", "add", "delegate", "--role", "delegate", "--days", "1"),
-            *("--config", str(department.folder / "node.toml")),
-        )
-    )
-    return output.strip()
-
-
 def govern(department: Department, token: str, *arguments: str) -> dict[str, Any]:
     options = ("--url", department.url, "--token", token, "--format=json")
     answer: dict[str, Any] = json.loads(
@@ -108,7 +97,7 @@ def test_node_catches_up_past_compacted_log_and_is_replaced_after_disk_loss(
     first = (housing.folder / "node.log").read_text()
     assert "fatal error" not in first
 
-    tokens = {name: add_delegate_token(cluster[name]) for name in ("health", "tourism")}
+    tokens = {name: cluster[name].tokens["delegate"] for name in ("health", "tourism")}
     housing.stop()
     shutil.rmtree(housing.folder / "data")
     housing.start()
@@ -230,7 +219,7 @@ def test_new_nodes_learn_of_admission_after_all_genesis_nodes_are_replaced(
     """The last node is restored from a backup; the others lose only their keys and ledger."""
     cluster.start()
     health, housing, tourism = (cluster[name] for name in TITLES)
-    tokens = {name: add_delegate_token(cluster[name]) for name in TITLES}
+    tokens = {name: cluster[name].tokens["delegate"] for name in TITLES}
 
     def replace(lost: Department, proposer: Department, voter: Department) -> None:
         lost.start()

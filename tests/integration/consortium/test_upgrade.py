@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 from support.cluster import Cluster, Department
+from support.in_process_cluster import bootstrap_cluster
 from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
 from support.write_load import WriteLoad, assert_consistent, verify, wait_for
 
 from cli.output import CommandError
 from common import leveldb
-from integration.consortium.delegates import add_delegate_token
 from ledger import store_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -48,9 +48,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Provide four running nodes of this version."""
     cluster = Cluster(tmp_path, TITLES)
     try:
-        cluster.bootstrap()
-        for department in cluster.departments.values():
-            add_delegate_token(department)
+        bootstrap_cluster(cluster)
         cluster.start()
         yield cluster
     finally:
@@ -119,7 +117,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
 
 def test_node_does_not_modify_newer_store(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau"})
-    cluster.bootstrap()
+    bootstrap_cluster(cluster)
     housing = cluster["housing"]
     store = housing.folder / "data"
     try:

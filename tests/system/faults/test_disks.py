@@ -19,7 +19,7 @@ pytestmark = pytest.mark.faults
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 PURPOSE = "dpv:ResearchAndDevelopment"
-TMPFS_BYTES = 6 * 1024 * 1024
+TMPFS_BYTES = 2 * 1024 * 1024
 
 
 @pytest.fixture

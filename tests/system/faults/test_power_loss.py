@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 from support.cluster import Cluster
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
 from support.write_load import WriteLoad, assert_consistent
 
@@ -87,7 +88,7 @@ def test_power_losses_lose_no_acknowledged_writes(disk: Disk, losses: int) -> No
     load = WriteLoad(cluster, clients=6)
     try:
         cluster.folder.mkdir()
-        cluster.bootstrap()
+        bootstrap_cluster(cluster)
         os.sync()
         for _ in range(losses):
             cluster.start()

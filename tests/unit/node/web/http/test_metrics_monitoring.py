@@ -164,7 +164,9 @@ def test_prometheus_accepts_every_dashboard_query(tmp_path: Path) -> None:
 
 
 def alert_test_case(alert: str) -> dict[str, Any]:
-    """Build a `promtool` test in which only `alert` fires after 25 hours, or none if it is ""."""
+    """Build a `promtool` test in which `alert` (if any) fires and no other is even pending."""
+    hours = 25 if alert in ("", "ConcordatOutdated") else 2  # the others fire within an hour
+    steps = 12 * hours
     present = dict(QUIET)
     if alert:
         series, value = FIRING[alert]
@@ -174,14 +176,15 @@ def alert_test_case(alert: str) -> dict[str, Any]:
     series = [
         {
             "series": name,
-            "values": f"{value if re.search('[0-9][+-]', value) else value + '+0'}x312",
+            "values": f"{value if re.search('[0-9][+-]', value) else value + '+0'}x{steps}",
         }
         for name, value in present.items()
     ]
+    labels = f'{{alertname="{alert}", alertstate="firing"}}'
     query = {
-        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
-        "eval_time": "25h",
-        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
+        "expr": "count by (alertname, alertstate) (ALERTS)",
+        "eval_time": f"{hours}h",
+        "exp_samples": [{"labels": labels, "value": 1}] if alert else [],
     }
     return {"name": alert, "interval": "5m", "input_series": series, "promql_expr_test": [query]}
 
