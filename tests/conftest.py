@@ -90,27 +90,32 @@ def pytest_runtest_setup() -> None:
     os.umask(0o022)
 
 
-NO_COVERAGE_DIRS = (
-    "conformance/tools/",
-    "conformance/verifiers/",
-    "integration/",
-    "simulation/exhaustive/",
-    "simulation/replicas/",
-    "system/",
+COVERAGE_DIRS = (
+    "conformance/golden/",
+    "conformance/independent/",
+    "conformance/paper/",
+    "conformance/vectors/",
+    "simulation/scenarios/",
+    "unit/audit/",
+    "unit/consensus/",
+    "unit/contracts/",
+    "unit/ledger/",
+    "unit/node/privacy/",
+    "unit/node/replication/",
 )
-"""Test directories that run without coverage, which would make the longest tests 4 times slower.
+"""The tests of the cores and of their closest callers, which must cover the cores on their own.
 
-The remaining tests must cover the cores on their own.
+All other tests run without tracing, which would make them up to 4 times slower.
 """
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Disable tracing for tests in `NO_COVERAGE_DIRS`.
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Disable tracing for tests outside `COVERAGE_DIRS`, and for their fixtures.
 
     pytest-cov's `no_cover` marker stops only one tracer, but an xdist worker has two.
     """
-    if not item.path.relative_to(PROJECT / "tests").as_posix().startswith(NO_COVERAGE_DIRS):
+    if item.path.relative_to(PROJECT / "tests").as_posix().startswith(COVERAGE_DIRS):
         return (yield)
     tracer, thread_tracer = sys.gettrace(), threading.gettrace()
     sys.settrace(None)
