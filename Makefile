@@ -52,8 +52,8 @@ check: style ## Check formatting, lint rules, types, import layers and the Docke
 	$(BIN)/lint-imports
 
 # A file's tests share a cluster, so they run in one process.
-test: style ## Run the unit and integration tests, about four minutes (COVERAGE=1 measures coverage of the core packages)
-	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term)
+test: style ## Run the unit and integration tests, about four minutes (COVERAGE=1 measures coverage of the core packages; TESTS=paths selects some)
+	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term) $(TESTS)
 
 test-slow: $(STAMP) ## Run the slow integration, application and browser tests
 	$(PYTEST) $(PARALLEL) --dist loadfile -m "slow and not (extended or interop)" $(addprefix --ignore=,$(SIM_TESTS))

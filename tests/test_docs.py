@@ -457,11 +457,11 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
         assert untested == [], f"no test runs this command from {guide}: {line}"
 
 
-def test_ci_runs_the_two_commands_of_the_readme_on_a_fresh_machine() -> None:
+def test_fresh_machine_runs_the_two_commands_of_the_readme() -> None:
     lines = runbook_commands.page_section("Try it", guide="README.md")
     commands = " && ".join(line.partition("#")[0].strip() for line in lines)
     assert f'command="${{2:-{commands}}}"' in (PROJECT / ".ci" / "debian13").read_text()
-    assert "bash .ci/debian13 &" in (PROJECT / ".ci" / "run").read_text()
+    assert f'bash .ci/debian13 trixie "{commands} ' in (PROJECT / ".ci" / "run").read_text()
 
 
 def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> None:

@@ -130,6 +130,7 @@ SOURCES: dict[str, Callable[[Rows, Path, ExitStack], Settings]] = {
     "postgresql": partial(write_table, databases.postgres),
     "mariadb": partial(write_table, databases.mariadb),
 }
+CI_SOURCES = ("csv", "http-plain", "http-paged", "http-nested", "postgresql")
 
 
 def create_registers(rng: Random) -> dict[str, Rows]:
@@ -189,7 +190,10 @@ async def find_differences(city: Departments, grants: list[str], rng: Random) ->
 
 @pytest.mark.slow
 @pytest.mark.timeout(TIMEOUT_S + 60)
-@pytest.mark.parametrize("kind", SOURCES)
+@pytest.mark.parametrize(
+    "kind",
+    [pytest.param(x, marks=() if x in CI_SOURCES else pytest.mark.extended) for x in SOURCES],
+)
 def test_consumer_learns_nothing_about_a_person_without_an_entry_or_a_count(
     kind: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

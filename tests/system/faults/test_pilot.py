@@ -24,7 +24,7 @@ from system.faults.machines import Machine, Site, temporary_site
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = [pytest.mark.faults, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.faults, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 DEPARTMENTS = ("population", "housing", "health")
 OPENSSL = "openssl req -x509 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256 -days 90"
