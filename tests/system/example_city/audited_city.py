@@ -44,7 +44,7 @@ class AuditedCity:
     Attributes:
         console_exchanges: The number of exchanges that the console showed at the end of the day.
         evening_mirror: A mirror from before the grants below.
-        person: A resident who has applied for a service.
+        person: A resident who has applied for a service, and has no part in the incident.
         services: The service of each of her applications and of each review of one, and "journey"
             for each journey.
         reviews: The number of applications that officials have decided, by service.
@@ -85,7 +85,8 @@ def live_one_day(town: Town, seconds: float) -> AuditedCity:
         health.url, town.genesis, town.folder / "evening", token=health.tokens["auditor"]
     )
     with closing(Store(town[PORTAL].folder / "app.db")) as store:
-        person = store.find("applications", service="rent-allowance")[0]["person"]
+        tenants = (each["person"] for each in store.find("applications", service="rent-allowance"))
+        person = next(tenant for tenant in tenants if tenant not in (APPLICANT, *VICTIMS))
         reviewed = [store.find("applications", number=number)[0] for number in day.reviewed]
         services = [each["service"] for each in store.find("applications", person=person)]
         services += [each["service"] for each in reviewed if each["person"] == person]
