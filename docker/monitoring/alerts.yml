@@ -166,7 +166,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The token {{ $labels.token }} at {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Create a new one with `concordat-node token add`, and configure it in the application."
+          description: "Replace it with `concordat-node token rotate NAME`, and configure it in the application."
 
       - alert: ConcordatCertificateExpires
         expr: 0 < concordat_certificate_expires_timestamp_seconds - time() < 14 * 86400

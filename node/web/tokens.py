@@ -17,6 +17,9 @@ refers to.
 
 A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no
 access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.
+
+Each name has one current token. After a rotation, the file also has the replaced token, with an
+earlier expiry, so that its user has time to switch.
 """
 
 import fcntl
@@ -35,6 +38,7 @@ from shlex import quote
 import msgspec
 import structlog
 
+from contracts.calendars import DAY_MS
 from ledger.codec import text_error
 from ledger.errors import InvalidText
 from ledger.types import Identifier
@@ -44,6 +48,9 @@ from node.system.files import check_private, unavailable, write_atomically
 from node.system.trusted_time import system_time_ms
 
 PREFIX = "cct_"
+
+EXPIRES_SOON_MS = 14 * DAY_MS
+"""How long before a token or certificate expires the warnings about it start."""
 
 log = structlog.get_logger("concordat")
 
@@ -59,6 +66,7 @@ class Token:
         application: The application that a token of the role `app` belongs to, by default the
             token's name. None for all other roles.
         created_at_ms: Unix time of creation, or 0 if it is unknown.
+        is_replaced: Whether the token has been rotated, so that another one has its name.
     """
 
     name: str
@@ -68,6 +76,7 @@ class Token:
     datasets: tuple[str, ...] = ()
     application: str | None = None
     created_at_ms: int = 0
+    is_replaced: bool = False
 
     def __post_init__(self) -> None:
         if self.role == "app" and self.application is None:
@@ -77,6 +86,16 @@ class Token:
     def is_restricted(self) -> bool:
         """Whether the token is limited to some datasets or to one application."""
         return bool(self.datasets) or self.application is not None
+
+    def expires_soon(self, now_ms: int) -> bool:
+        """Return whether the token expires within `EXPIRES_SOON_MS`, or has expired."""
+        return self.expires_at_ms <= now_ms + EXPIRES_SOON_MS
+
+    def is_same_as(self, other: "Token") -> bool:
+        """Compare, ignoring what a rotation changes: it must not interrupt running requests."""
+        return self == replace(
+            other, expires_at_ms=self.expires_at_ms, is_replaced=self.is_replaced
+        )
 
     def covers(self, dataset: str) -> bool:
         """Return whether a dataset ("publisher/name") is within the token's scope."""
@@ -88,7 +107,7 @@ class TokenStore:
 
     Attributes:
         path: The file's location. It may be reassigned.
-        removed: Tokens that were loaded earlier and have since been revoked or changed.
+        removed: Current tokens that were loaded earlier and have since been revoked or changed.
     """
 
     def __init__(self, path: Path) -> None:
@@ -141,13 +160,19 @@ class TokenStore:
                 )
 
     def is_still_valid(self, token: Token, now_ms: int) -> bool:
-        """Return True if a previously loaded token is unchanged and has not expired."""
-        return self.find_by_digest(token.sha256) == token and now_ms < token.expires_at_ms
+        """Return True if a previously loaded token is unchanged or rotated, and has not expired."""
+        stored = self.find_by_digest(token.sha256)
+        return stored is not None and stored.is_same_as(token) and now_ms < stored.expires_at_ms
 
-    def all(self) -> tuple[Token, ...]:
-        """Return all tokens, sorted by name."""
+    def all(self, *, include_replaced: bool = False) -> tuple[Token, ...]:
+        """Return the current token of each name, sorted by name.
+
+        Args:
+            include_replaced: Whether each is followed by the tokens that it has replaced.
+        """
         self._refresh()
-        return tuple(sorted(self._tokens.values(), key=lambda token: token.name))
+        tokens = [x for x in self._tokens.values() if include_replaced or not x.is_replaced]
+        return tuple(sorted(tokens, key=lambda token: (token.name, token.is_replaced)))
 
     def add(
         self,
@@ -166,23 +191,52 @@ class TokenStore:
         """
         if (error := text_error(name)) is not None:  # it is the actor of the token's records
             raise ConfigInvalid(f"the token's name: {error}", remedy=InvalidText.remedy)
-        secret = PREFIX + secrets.token_urlsafe(32)
+        secret = _generate_secret()
         new_token = Token(
             name, role, _digest(secret), expires_at_ms, datasets, application, system_time_ms()
         )
         _validate_restrictions(new_token)
         with self._locked():
             if any(token.name == name for token in self._tokens.values()):
-                command = f"concordat-node token revoke {quote(name)}"
+                command = f"concordat-node token rotate {quote(name)}"
                 raise ConfigInvalid(
                     f"a token named {name} already exists",
-                    remedy=f"Choose another name, or first run `{command}`.",
+                    remedy=f"To renew it, run `{command}`. To change its role or scope, revoke it "
+                    "first. For another user, choose another name.",
                 )
             self._write([*self._tokens.values(), new_token])
             return secret
 
+    def rotate(self, name: str, *, expires_at_ms: int, overlap_ms: int) -> str | None:
+        """Replace a token, even an expired one, by one with the same name and permissions.
+
+        Args:
+            expires_at_ms: Unix time at which the new token expires.
+            overlap_ms: How much longer the earlier tokens of this name work at most.
+
+        Returns:
+            The new secret, or None if there is no such token.
+        """
+        secret, now_ms = _generate_secret(), system_time_ms()
+        with self._locked():
+            current = next((token for token in self.all() if token.name == name), None)
+            if current is None:
+                return None
+            tokens = []
+            for token in self._tokens.values():
+                until_ms = min(token.expires_at_ms, now_ms + overlap_ms)
+                if token.name != name:
+                    tokens.append(token)
+                elif until_ms > now_ms:
+                    tokens.append(replace(token, expires_at_ms=until_ms, is_replaced=True))
+            new_token = replace(
+                current, sha256=_digest(secret), expires_at_ms=expires_at_ms, created_at_ms=now_ms
+            )
+            self._write([*tokens, new_token])
+            return secret
+
     def revoke(self, name: str) -> bool:
-        """Remove a token. Return False if it does not exist."""
+        """Remove a token, and any that it has replaced. Return False if it does not exist."""
         with self._locked():
             remaining = [token for token in self._tokens.values() if token.name != name]
             if len(remaining) == len(self._tokens):
@@ -227,6 +281,7 @@ class TokenStore:
                     datasets=tuple(entry["datasets"]),
                     application=entry.get("application"),
                     created_at_ms=int(entry.get("created_at_ms", 0)),
+                    is_replaced=bool(entry.get("is_replaced", False)),
                 )
                 for entry in entries
             ]
@@ -240,7 +295,8 @@ class TokenStore:
         self._replace({token.sha256: token for token in tokens}, file_version)
 
     def _replace(self, tokens: dict[str, Token], file_version: tuple[int, ...] | None) -> None:
-        self.removed |= set(self._tokens.values()).difference(tokens.values())
+        current = {token for token in self._tokens.values() if not token.is_replaced}
+        self.removed |= current.difference(tokens.values())
         self._tokens, self._file_version = tokens, file_version
 
     def _write(self, tokens: list[Token]) -> None:
@@ -281,6 +337,10 @@ def _validate_restrictions(token: Token) -> None:
 def principal_key(department: str, name: str) -> str:
     """Return the key for a token's concurrency and rate limits, unique across departments."""
     return f"{name} of {department}"
+
+
+def _generate_secret() -> str:
+    return PREFIX + secrets.token_urlsafe(32)
 
 
 def _digest(secret: str) -> str:

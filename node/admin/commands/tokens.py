@@ -1,6 +1,5 @@
-"""`token`: add, list and revoke bearer tokens."""
+"""`token`: add, list, rotate and revoke bearer tokens."""
 
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,10 +18,22 @@ from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import is_hosted
 from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
 from node.roles import ROLES
+from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
 
 TOKEN_DAYS = 90
 """The default validity period of a token."""
+
+OVERLAP_HOURS, OVERLAP_HOURS_MAX = 24, 7 * 24
+"""How long a rotated token keeps working, by default and at most."""
+
+_days_option = click.option(
+    "--days",
+    type=click.IntRange(1, 3650),
+    default=TOKEN_DAYS,
+    show_default=True,
+    help="Validity period, in days.",
+)
 
 
 @click.group(cls=SectionedGroup)
@@ -39,13 +50,7 @@ def token() -> None:
     required=True,
     help="The token's role, which determines the requests that it may make.",
 )
-@click.option(
-    "--days",
-    type=click.IntRange(1, 3650),
-    default=TOKEN_DAYS,
-    show_default=True,
-    help="Validity period, in days.",
-)
+@_days_option
 @click.option(
     "--dataset",
     "datasets",
@@ -72,14 +77,7 @@ def token_add(
         --dataset civil-affairs/residents
     """
     config = load_config_as_owner(config_path)
-    expires_at_ms = time.time_ns() // 1_000_000 + days * DAY_MS
-    reading = read_saved_clock(config)
-    if reading is not None and reading.is_on_hold:
-        click.echo(
-            f"warning: {describe_hold(reading)}. If the clock is wrong, so is this token's expiry: "
-            "revoke the token once the clock is corrected.",
-            err=True,
-        )
+    expires_at_ms = _compute_expiry_ms(config, days)
     tokens = TokenStore(config.path(config.node.tokens))
     secret = tokens.add(
         name=name,
@@ -92,6 +90,42 @@ def token_add(
     _warn_about_other_nodes(config, "do not accept this token yet")
 
 
+@token.command("rotate")
+@config_option
+@click.argument("name")
+@_days_option
+@click.option(
+    "--overlap-hours",
+    type=click.IntRange(0, OVERLAP_HOURS_MAX),
+    default=OVERLAP_HOURS,
+    show_default=True,
+    help="How long the old token keeps working, unless it expires first. Use 0 if it has leaked.",
+)
+@handle_errors
+def token_rotate(config_path: Path, name: str, days: int, overlap_hours: int) -> None:
+    """Replace the token NAME, even if it has expired, and print the new one.
+
+    The new token has the same name, role, application and datasets, so all grants stay usable.
+
+    \b
+    concordat-node token rotate housing-app
+    """
+    config = load_config_as_owner(config_path)
+    expires_at_ms = _compute_expiry_ms(config, days)
+    tokens = TokenStore(config.path(config.node.tokens))
+    secret = tokens.rotate(name, expires_at_ms=expires_at_ms, overlap_ms=overlap_hours * 3_600_000)
+    if secret is None:
+        raise _unknown_token(name)
+    report(secret, token=secret, name=name, expires=format_rfc3339(expires_at_ms))
+    replaced = [x for x in tokens.all(include_replaced=True) if x.name == name and x.is_replaced]
+    until_ms = max((each.expires_at_ms for each in replaced), default=None)
+    report(old_token_expires=until_ms and format_rfc3339(until_ms))
+    overlap = "no longer works" if until_ms is None else f"works until {format_time(until_ms)}"
+    click.echo(f"The new token expires on {format_time(expires_at_ms)}.", err=True)
+    click.echo(f"The old token {overlap}.", err=True)
+    _warn_about_other_nodes(config, "still have the old token instead of the new one")
+
+
 @token.command("list")
 @config_option
 @handle_errors
@@ -100,7 +134,7 @@ def token_list(config_path: Path) -> None:
     from common.terminal import print_table
 
     config = load_config_as_owner(config_path)
-    entries = TokenStore(config.path(config.node.tokens)).all()
+    entries = TokenStore(config.path(config.node.tokens)).all(include_replaced=True)
     if is_json():
         items = [
             {
@@ -109,6 +143,7 @@ def token_list(config_path: Path) -> None:
                 "expires": format_rfc3339(entry.expires_at_ms),
                 "datasets": list(entry.datasets),
                 "application": entry.application,
+                "replaced": entry.is_replaced,
             }
             for entry in entries
         ]
@@ -116,7 +151,7 @@ def token_list(config_path: Path) -> None:
         return
     rows = [
         (
-            entry.name,
+            f"{entry.name} (replaced)" if entry.is_replaced else entry.name,
             entry.role,
             format_time(entry.expires_at_ms),
             ", ".join(entry.datasets) or "all",
@@ -132,16 +167,34 @@ def token_list(config_path: Path) -> None:
 @click.argument("name")
 @handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
-    """Revoke the token NAME immediately, but only at this node."""
+    """Revoke the token NAME immediately, but only at this node.
+
+    If it was rotated, this revokes both the old and the new token.
+    """
     config = load_config_as_owner(config_path)
     was_found = TokenStore(config.path(config.node.tokens)).revoke(name)
     _warn_about_other_nodes(config, "still accept this token if they have it")
     if not was_found:
-        raise ConfigInvalid(
-            f"there is no token named {name}",
-            remedy="List the tokens with `concordat-node token list`.",
-        )
+        raise _unknown_token(name)
     report(revoked=name)
+
+
+def _unknown_token(name: str) -> ConfigInvalid:
+    return ConfigInvalid(
+        f"there is no token named {name}",
+        remedy="List the tokens with `concordat-node token list`.",
+    )
+
+
+def _compute_expiry_ms(config: Config, days: int) -> int:
+    reading = read_saved_clock(config)
+    if reading is not None and reading.is_on_hold:
+        click.echo(
+            f"warning: {describe_hold(reading)}. If the clock is wrong, so is this token's expiry: "
+            "rotate the token with --overlap-hours 0 once the clock is corrected.",
+            err=True,
+        )
+    return system_time_ms() + days * DAY_MS
 
 
 def _warn_about_other_nodes(config: Config, consequence: str) -> None:

@@ -22,7 +22,9 @@ PROBLEMS: dict[str, ErrorCode] = {
         "This node does not know the token.", "Ask the node's operator for a token.", status=401
     ),
     "expired-token": Denied(
-        "The token has expired.", "Ask the node's operator for a new one.", status=401
+        "The token has expired.",
+        "Ask the node's operator for a new one. `concordat-node token rotate NAME` creates it.",
+        status=401,
     ),
     "sign-in-failed": Denied(
         "The department's identity provider did not confirm your identity.",

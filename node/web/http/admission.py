@@ -230,7 +230,7 @@ class AdmissionMiddleware:
                 _check_load(scope, department, token)
                 # The token may have been revoked while the body was arriving.
                 _, current_token = await self._authenticate(path, headers)
-                if current_token != token:
+                if not current_token.is_same_as(token):
                     raise Problem("unknown-token", f"token {token.name} changed during the request")
                 if body and not is_call and "json" in headers.get("content-type", "").lower():
                     check_json(body)
@@ -284,7 +284,8 @@ class AdmissionMiddleware:
             if token is None:
                 continue
             if token.expires_at_ms <= self._node.clock.now_ms():
-                raise Problem("expired-token", f"the token {token.name} has expired")
+                reason = "has been replaced" if token.is_replaced else "has expired"
+                raise Problem("expired-token", f"the token {token.name} {reason}")
             return department, token
         raise Problem("unknown-token", "it may be mistyped, revoked or meant for another node")
 

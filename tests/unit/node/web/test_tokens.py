@@ -73,7 +73,7 @@ def test_names_are_unique(tmp_path: Path) -> None:
     tokens.add(name="front desk", role="steward", expires_at_ms=5)
     with pytest.raises(ConfigInvalid, match="named front desk already") as raised:
         tokens.add(name="front desk", role="auditor", expires_at_ms=5)
-    assert "`concordat-node token revoke 'front desk'`" in raised.value.remedy
+    assert "`concordat-node token rotate 'front desk'`" in raised.value.remedy
 
 
 def test_dataset_scope_without_publisher_is_rejected(tmp_path: Path) -> None:
