@@ -17,7 +17,7 @@ from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, tr
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
-from common.tokens import InvalidToken, read_token
+from common.tokens import InvalidToken, read_token, warn_about_expiry
 
 CHECK_TIMEOUT_S = 3_600.0
 """Timeout for reading a whole file or table."""
@@ -62,6 +62,7 @@ class Client:
                 trust_env=False,
                 proxy=select_proxy(url),
                 verify=load_ca_bundle(url),
+                event_hooks={"response": [warn_about_expiry]},
             )
         except httpx2.InvalidURL as error:
             raise CommandError(

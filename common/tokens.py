@@ -1,11 +1,20 @@
-"""Parsing of the bearer token that a user passes to a command."""
+"""The bearer token that a user passes to a command: parsing, and the warning before it expires."""
 
 import os
 import re
+import sys
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 
+import httpx2
+
 from common.text_files import read_text_file
+
+EXPIRY_HEADER = "Concordat-Token-Expires"
+"""The response header with the expiry of the request's token (RFC 3339), if that is near."""
 
 
 class InvalidToken(ValueError):
@@ -53,3 +62,19 @@ def read_token(argument: str | None) -> str:
 def digest_token(argument: str | None) -> str:
     """Return 16 hexadecimal digits that identify a token. Raises the same as `read_token`."""
     return sha256(b"concordat/mirror/token\0" + read_token(argument).encode()).hexdigest()[:16]
+
+
+def warn_about_expiry(response: httpx2.Response) -> None:
+    """Warn on standard error if a response has the `EXPIRY_HEADER`. Use it as a response hook."""
+    if EXPIRY_HEADER in response.headers:
+        _warn_once(response.url.netloc.decode(), response.headers[EXPIRY_HEADER])
+
+
+@lru_cache(maxsize=64)
+def _warn_once(address: str, timestamp: str) -> None:
+    with suppress(ValueError, OverflowError):  # the node is not trusted
+        expiry = datetime.fromisoformat(timestamp).astimezone(UTC)
+        sys.stderr.write(
+            f"warning: your token for {address} expires on {expiry:%Y-%m-%d %H:%M:%S} UTC. Ask the "
+            "node's operator for a new one, which `concordat-node token rotate` creates.\n"
+        )

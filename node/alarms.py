@@ -127,10 +127,16 @@ ALARMS: dict[str, Explanation] = {
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """An alarm for the operator. `code` is a key of `ALARMS`."""
+    """An alarm for the operator.
+
+    Attributes:
+        code: A key of `ALARMS`.
+        department: Set if it concerns only one of the departments that the node serves.
+    """
 
     code: str
     detail: str
+    department: str = ""
 
     def __post_init__(self) -> None:
         assert self.code in ALARMS, f"{self.code} is not in ALARMS"

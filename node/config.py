@@ -229,7 +229,7 @@ class ConsoleSection:
 
 @dataclass(frozen=True, slots=True)
 class MailSection:
-    """Email notifications about pending work."""
+    """Email notifications about pending work and about the node's health."""
 
     server: str = _setting("", "SMTP server, such as mail.example:587; empty: no email is sent")
     security: Literal["starttls", "tls", "none"] = _setting(
@@ -242,9 +242,22 @@ class MailSection:
     delegates: str = _setting(
         "", "comma-separated addresses of the delegates, who vote on proposals"
     )
+    operators: str = _setting(
+        "",
+        "comma-separated addresses for health warnings; empty: the stewards, or else the delegates",
+    )
     user: str = _setting("", "SMTP user name; empty: no authentication")
     password_file: str = _setting("", "private file or `env:NAME` with the SMTP password")
     language: Literal["en", "zh-Hans"] = _setting("en", "language of the emails, `en` or `zh-Hans`")
+
+    @property
+    def recipients(self) -> dict[str, tuple[str, ...]]:
+        """The addresses for each role's emails. If any are set, health warnings have some."""
+        return {
+            "operator": split_email_addresses(self.operators or self.stewards or self.delegates),
+            "steward": split_email_addresses(self.stewards),
+            "delegate": split_email_addresses(self.delegates),
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -617,14 +630,15 @@ def split_email_addresses(value: str) -> tuple[str, ...]:
 def _check_mail(path: Path, config: Config) -> None:
     mail = config.mail
     parse_address(f"{path}: mail.server", mail.server)
-    for name in ("sender", "stewards", "delegates"):
+    for name in ("sender", "stewards", "delegates", "operators"):
         for address in split_email_addresses(getattr(mail, name)):
             if not (address.isascii() and _MAIL_ADDRESS.fullmatch(address)):
                 raise ConfigInvalid(f"{path}: mail.{name}: {address!r} is not an email address")
-    has_recipients = mail.stewards or mail.delegates
+    has_recipients = mail.recipients["operator"]
     if len(split_email_addresses(mail.sender)) != 1 or not has_recipients:
         raise ConfigInvalid(
-            f"{path}: mail.server requires one mail.sender, and mail.stewards or mail.delegates"
+            f"{path}: mail.server requires one mail.sender, and mail.stewards, mail.delegates or "
+            "mail.operators"
         )
     if bool(mail.user) != bool(mail.password_file):
         raise ConfigInvalid(f"{path}: mail.user and mail.password_file must be set together")

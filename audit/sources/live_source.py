@@ -19,6 +19,7 @@ from common import leveldb
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
+from common.tokens import warn_about_expiry
 from ledger import store_keys
 from ledger.types import LeafIndex
 
@@ -208,6 +209,7 @@ def create_client(url: str, token: str) -> httpx2.Client:
             trust_env=False,
             proxy=select_proxy(url),
             verify=load_ca_bundle(url),
+            event_hooks={"response": [warn_about_expiry]},
         )
     except (httpx2.InvalidURL, UnicodeEncodeError) as error:
         raise SourceUnreadable(
@@ -234,8 +236,9 @@ def _status_error(status: int) -> SourceUnreadable:
         return SourceUnreadable("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
     explanations = {
         401: (
-            "it does not recognize this token",
-            "Pass a token that this node issued with --token.",
+            "it does not recognize this token, or the token has expired",
+            "Pass a token that this node issued with --token. Its operator renews one with "
+            "`concordat-node token rotate NAME`.",
         ),
         403: (
             "this token may not read the whole ledger",

@@ -299,7 +299,7 @@ class Cluster:
         for role in ("app", "steward", "auditor", "operator"):
             secret = self._run(
                 "concordat-node",
-                *("token", "add", f"demo-{role}", "--role", role, "--days", "1"),
+                *("token", "add", f"demo-{role}", "--role", role),
                 *("--config", str(department.folder / "node.toml")),
             )
             department.tokens[role] = secret.strip()

@@ -5,11 +5,12 @@ import smtplib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from email.message import EmailMessage
+from itertools import chain
 
 import structlog
 
 from common.connection_faults import ConnectionFault, diagnose
-from node.config import Config, parse_address, split_email_addresses
+from node.config import Config, parse_address
 from node.errors import Unavailable
 from node.outbound.http import Outgoing
 from node.system.threads import run_in_daemon_thread
@@ -67,7 +68,7 @@ def check_server(config: Config) -> None:
     mail = config.mail
     with _connect(config) as server:
         replies = [(mail.sender, server.mail(mail.sender))]
-        for address in split_email_addresses(f"{mail.stewards},{mail.delegates}"):
+        for address in dict.fromkeys(chain(*mail.recipients.values())):
             replies.append((address, server.rcpt(address)))
         server.rset()
     for address, (code, reply) in replies:

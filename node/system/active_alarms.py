@@ -33,6 +33,14 @@ class Alarms:
         """Return the details of all alarms with one of these codes, oldest first."""
         return [alarm.detail for alarm in self._list_alarms() if alarm.code in codes]
 
+    def group_by_department(self, code: str) -> dict[str, list[str]]:
+        """Return the details of the alarms with this code, oldest first, by `Alarm.department`."""
+        details: dict[str, list[str]] = {}
+        for alarm in self._list_alarms():
+            if alarm.code == code:
+                details.setdefault(alarm.department, []).append(alarm.detail)
+        return details
+
     @property
     def codes(self) -> list[str]:
         """The distinct codes of all alarms, oldest first."""

@@ -36,7 +36,7 @@ def bootstrap_cluster(
     *,
     voters: int | Collection[str] | None = None,
     second_nodes: Mapping[str, str] | None = None,
-    token_days: int = 1,
+    token_days: int = 90,
     created_ms: int | None = None,
     pkcs11: Mapping[str, Pkcs11Uri] | None = None,
 ) -> None:

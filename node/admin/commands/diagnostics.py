@@ -1,7 +1,6 @@
 """`doctor` and `check`: run a node's health checks."""
 
 import sys
-from dataclasses import asdict
 from pathlib import Path
 
 import click
@@ -17,8 +16,8 @@ def doctor(config_path: Path) -> None:
     """Diagnose this node, and suggest remedies.
 
     Works even if the node is stopped or hung. It does everything that `check` does, and also
-    contacts every configured external system. Exits with 0 if the node is healthy, and 1 if a check
-    failed. Run it as root or as the node's user.
+    contacts every configured external system. Exits with 1 if a check failed, and otherwise with
+    0, even if there are warnings. Run it as root or as the node's user.
 
     \b
     concordat-node doctor
@@ -49,5 +48,5 @@ def _run_checks_and_exit(config_path: Path, *, probe_all: bool) -> None:
     checks = run_checks(config_path.absolute(), probe_all=probe_all)
     healthy = is_healthy(checks)
     text = format_checks(checks, width=get_width())
-    report(text, healthy=healthy, checks=[asdict(check) for check in checks])
+    report(text, healthy=healthy, checks=[check.to_json() for check in checks])
     sys.exit(not healthy)

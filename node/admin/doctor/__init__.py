@@ -46,7 +46,7 @@ async def _run_checks(
     sources, external, local, running = await asyncio.gather(
         _catch_errors("sources", in_thread(check_all_sources, config, hosted_configs)),
         _check_external_systems(config, hosted_configs, probe_all=probe_all),
-        in_thread(run_local_checks, config, now_ms=now_ms),
+        in_thread(run_local_checks, config, hosted_configs, now_ms=now_ms),
         _catch_errors("node", check_running_node(config, probe_all=probe_all)),
     )
     external += await _catch_errors("node", check_ip_version(config))

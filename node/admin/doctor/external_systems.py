@@ -7,14 +7,12 @@ add one, write a function and list it in `EXTERNAL_CHECKS`.
 import asyncio
 import re
 import socket
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 import httpx2
-from cryptography import x509
 
 from common.connection_faults import diagnose
 from ledger.checkpoints import Checkpoint, origin
@@ -27,12 +25,13 @@ from node.config import Config
 from node.errors import NodeError
 from node.outbound.http import Outgoing
 from node.outbound.mail import check_server
+from node.outbound.probe import REQUEST_TIMEOUT_S, probe
 from node.replication.credentials.identity import is_hosted, load_genesis, load_identity
 from node.system.threads import run_in_daemon_thread
-from node.web.health.checks import EXPIRES_SOON_MS, HealthCheck, failed_check
+from node.system.trusted_time import system_time_ms
+from node.web.health.checks import HealthCheck, failed_check
+from node.web.health.public_url import check_served_certificate
 from node.web.health.runtime_checks import NODE_HEADER
-
-REQUEST_TIMEOUT_S = 10.0
 
 _URL_LOGIN = re.compile(r"://[^/\s]*@")
 """The user name and password in a URL, which are never printed."""
@@ -95,7 +94,7 @@ def _check_witnesses(config: Config) -> list[HealthCheck]:
         signature = NoteSignature(origin(ledger_id), bytes(4), bytes(64))
         note = Note(Checkpoint(ledger_id, 1, 1, bytes(32)).body(), (signature,))
         body = AddCheckpoint(0, (), note).to_bytes()
-        status = _request(config, f"{url}/add-checkpoint", body).status
+        status = probe(Outgoing.from_config(config), f"{url}/add-checkpoint", body).status
         if status == 403:
             return HealthCheck("witnesses", "ok", f"{url} responds")
         remedy = (
@@ -129,7 +128,7 @@ def _check_console(
 ) -> HealthCheck:
     """Check which node serves a URL. If `department` is None, any node of this ledger will do."""
     ledger_id = load_genesis(config.path(config.node.genesis)).ledger_id.hex()
-    response = _request(config, f"{url}/healthz")
+    response = probe(Outgoing.from_config(config), f"{url}/healthz")
     ledger, _, owner = response.headers.get(NODE_HEADER, "").partition("/")
     if ledger != ledger_id or department not in (None, owner):
         found = "a node of another ledger"
@@ -141,9 +140,11 @@ def _check_console(
         return HealthCheck(name, "warning", f"{url} leads to {found}", remedy)
     text = f"{url} leads to a node of {owner[:64]}"
     if response.certificate_expires_ms is not None:
-        text += f"; its certificate expires on {format_date(response.certificate_expires_ms)}"
-        if response.certificate_expires_ms <= time.time() * 1000 + EXPIRES_SOON_MS:
-            return HealthCheck(name, "warning", text, "Renew the certificate of that address.")
+        expires_ms = response.certificate_expires_ms
+        check = check_served_certificate(name, url, expires_ms=expires_ms, now_ms=system_time_ms())
+        if check.state != "ok":
+            return check
+        text += f"; its certificate expires on {format_date(expires_ms)}"
     return HealthCheck(name, "ok", text)
 
 
@@ -166,25 +167,6 @@ def _check_urls(
         replace(result, text=_URL_LOGIN.sub("://", result.text))
         for result in asyncio.run(run_all())
     ]
-
-
-class _Response(NamedTuple):
-    status: int
-    headers: httpx2.Headers
-    certificate_expires_ms: int | None
-
-
-def _request(config: Config, url: str, body: bytes | None = None) -> _Response:
-    """Send a GET request, or POST `body`, without reading the response's body."""
-    with Outgoing.from_config(config).create_client(headers={}) as client:
-        client.set_deadline(time.monotonic() + REQUEST_TIMEOUT_S)
-        with client.stream("GET" if body is None else "POST", url, content=body) as response:
-            expires_ms = None
-            if response.url.scheme == "https":
-                tls = response.extensions["network_stream"].get_extra_info("ssl_object")
-                certificate = x509.load_der_x509_certificate(tls.getpeercert(True))
-                expires_ms = int(certificate.not_valid_after_utc.timestamp() * 1000)
-            return _Response(response.status_code, response.headers, expires_ms)
 
 
 def _check_hsm(config: Config) -> list[HealthCheck]:

@@ -1,5 +1,6 @@
 """Formats the results of health checks for a terminal."""
 
+from collections import Counter
 from collections.abc import Sequence
 
 from common.terminal import WIDTH_MAX, format_labelled
@@ -18,8 +19,7 @@ _INDIRECT_CAUSES = ("disk-latency", "peer-disks", "proxy")
 
 def format_checks(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> str:
     """Format the checks for a terminal: causes before their effects, and then by severity."""
-    failed = sum(check.state == "failed" for check in checks)
-    lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]
+    lines = [_summarize(checks), ""]
 
     def add_line(state: str, name: str, text: str) -> None:
         text = "".join(char if is_printable(char) else " " for char in text)  # untrusted input
@@ -38,3 +38,12 @@ def format_checks(checks: Sequence[HealthCheck], *, width: int = WIDTH_MAX) -> s
         if check.remedy:
             add_line("", "what to do:", check.remedy)
     return "\n".join(lines)
+
+
+def _summarize(checks: Sequence[HealthCheck]) -> str:
+    counts = Counter(check.state for check in checks)
+    if counts["failed"]:
+        return f"NOT HEALTHY: {counts['failed']} of {len(checks)} checks failed"
+    if count := counts["warning"]:
+        return f"working, but needs attention: {count} warning{'s' * (count > 1)}"
+    return "healthy"

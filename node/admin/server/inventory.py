@@ -8,6 +8,7 @@ own key and backup have their checks in `node.web.health`.
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from hashlib import sha256
 from shlex import quote
 
@@ -63,8 +64,8 @@ def set_up_inventory(lifecycle: Lifecycle, owner: DepartmentContext) -> None:
     lifecycle.add_worker(lambda: run_periodically(compare, interval_s=INTERVAL_S))
 
 
-def _warn(text: str, remedy: str) -> HealthCheck:
-    return HealthCheck("department", "warning", text, remedy)
+def _warn(text: str, remedy: str, *, department: str = "") -> HealthCheck:
+    return HealthCheck("department", "warning", text, remedy, department=department)
 
 
 def _check_nodes_and_keys(
@@ -159,10 +160,10 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
                 host=owner.name,
             )
             yield _warn(text, remedy)
-        if check_backup(hosted.config, owner.node.clock.now_ms()).state != "ok":
-            text = LocalizedText("%(who)s has no recent backup", who=hosted.name)
-            command = f"`concordat-node backup FILE --config {quote(str(hosted.config.file))}`"
-            yield HealthCheck("backup", "warning", text, command)
+        backup = check_backup(hosted.config, owner.node.clock.now_ms())
+        if backup.state != "ok":
+            text = LocalizedText("%(who)s: %(problem)s", who=hosted.name, problem=backup.text)
+            yield replace(backup, text=text, department=hosted.name)
 
 
 def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
@@ -189,7 +190,7 @@ def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
                         "Put the published file back, or publish this one with `concordat dataset "
                         "add-service`."
                     )
-                    yield _warn(text, remedy)
+                    yield _warn(text, remedy, department=department.name)
     if missing:
         text = LocalizedText(
             "published, but without a source on this node: %(names)s", names=format_names(missing)
@@ -200,7 +201,7 @@ def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
             "withdraw`.",
             file=department.config.file,
         )
-        yield _warn(text, remedy)
+        yield _warn(text, remedy, department=department.name)
 
 
 def _check_applications(department: DepartmentContext) -> Iterator[HealthCheck]:
@@ -225,7 +226,7 @@ def _check_applications(department: DepartmentContext) -> Iterator[HealthCheck]:
             name=quote(missing[0]),
             file=quote(str(department.config.file)),
         )
-        yield _warn(text, remedy)
+        yield _warn(text, remedy, department=department.name)
 
 
 def _check_changes(department: DepartmentContext, changes: list[str]) -> Iterator[HealthCheck]:
@@ -237,7 +238,8 @@ def _check_changes(department: DepartmentContext, changes: list[str]) -> Iterato
         )
         remedy = LocalizedText(
             "A token that was removed or changed is valid again: run `concordat-node token revoke "
-            "NAME --config %(file)s`. Repeat the other changes, and then create a backup.",
+            "NAME --config %(file)s`, or `token rotate` with `--overlap-hours 0` if it is still "
+            "needed. Repeat the other changes, and then create a backup.",
             file=quote(str(department.config.file)),
         )
-        yield _warn(text, remedy)
+        yield _warn(text, remedy, department=department.name)

@@ -181,7 +181,8 @@ class SourceMonitor:
         if problem is None:
             node.alarms.clear("malformed-numbers", about=qualified_name)
         else:
-            node.alarms.activate(Alarm("malformed-numbers", problem), about=qualified_name)
+            alarm = Alarm("malformed-numbers", problem, self._department.name)
+            node.alarms.activate(alarm, about=qualified_name)
 
     async def check_due_sources(self, *, retry: bool = False) -> None:
         """Check the sources that are new, changed or due, and with `retry` all failing ones."""
@@ -222,6 +223,7 @@ class SourceMonitor:
         self._results[name] = _CheckResult(inputs, not errors, interval_s, now_s() + interval_s)
         if errors:
             detail = " ".join(f"{error}. {error.remedy}".strip() for error in errors)
-            node.alarms.activate(Alarm("source-incompatible", detail), about=qualified_name)
+            alarm = Alarm("source-incompatible", detail, self._department.name)
+            node.alarms.activate(alarm, about=qualified_name)
         else:
             node.alarms.clear("source-incompatible", about=qualified_name)

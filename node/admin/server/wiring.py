@@ -67,7 +67,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         issuer_keys=issuer_keys,
         admission=AdmissionController(lifecycle.node.metrics),
         bulkheads=Bulkheads(lifecycle.node.metrics),
-        health=set_up_health(lifecycle, issuer_keys),
+        health=set_up_health(lifecycle, issuer_keys, outgoing),
         witness_client=set_up_witnesses(lifecycle),
         usage_stats=set_up_statistics(lifecycle),
     )
@@ -76,6 +76,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         _set_up_department(lifecycle, shared, hosted_config=load_hosted_config(config, name))
         for name in config.hosted_departments
     )
+    shared.health.list_hosted_configs = lambda: [each.config for each in owner.hosted_departments]
     set_up_replication(lifecycle, owner.signer)
     set_up_maintenance(lifecycle, owner)
     set_up_inventory(lifecycle, owner)

@@ -29,6 +29,9 @@ The limit is divided fairly among consumers, so that none can crowd out the othe
 RECENT_MS = 14 * DAY_MS
 """How long a consumer is shown that its access has changed. Ended grants stay indexed that long."""
 
+EXPIRED_MS = 90 * DAY_MS
+"""How long a consumer is reminded of an expired grant. Such grants stay indexed that long."""
+
 _KIND_PREFIXES = ("grant.", "emergency.", "retention.hold", "retention.release")
 
 
@@ -37,7 +40,7 @@ class _Summary(NamedTuple):
 
     Attributes:
         awaits_action: Whether a department has to act.
-        until_ms: Unix time at which the grant expires.
+        end_ms: Unix time at which the grant expires, or was revoked.
         open_until_ms: Unix time from which the grant is neither active nor awaits an action.
         evict_at_ms: Unix time from which no lookup returns it.
     """
@@ -48,7 +51,7 @@ class _Summary(NamedTuple):
     awaits_action: bool
     is_approved: bool
     was_granted: bool
-    until_ms: int
+    end_ms: int
     open_until_ms: float
     evict_at_ms: float
 
@@ -77,7 +80,7 @@ class GrantCache:
             view,
             now_ms,
             lambda summary: (
-                (summary.awaits_action or summary.until_ms < until_ms)
+                (summary.awaits_action or summary.end_ms < until_ms)
                 and (
                     department in (summary.consumer, summary.provider)
                     or co_approves(summary.provider, summary.dataset)
@@ -131,7 +134,24 @@ class GrantCache:
         return self._select(
             view,
             now_ms,
-            lambda summary: summary.was_granted and summary.consumer == consumer,
+            lambda summary: (
+                summary.was_granted
+                and summary.consumer == consumer
+                and now_ms < summary.end_ms + RECENT_MS
+            ),
+            include_ended=True,
+        )
+
+    def ending(
+        self, view: LedgerView, consumer: str, *, now_ms: int, until_ms: int
+    ) -> Iterator[Grant]:
+        """Yield a consumer's approved grants that end from `EXPIRED_MS` ago to `until_ms`."""
+        return self._select(
+            view,
+            now_ms,
+            lambda summary: (
+                summary.is_approved and summary.consumer == consumer and summary.end_ms < until_ms
+            ),
             include_ended=True,
         )
 
@@ -188,6 +208,7 @@ class GrantCache:
         open_until_ms: float = 0 if is_revoked else end_ms
         if awaited is not None:  # of the awaited actions, only confirming an emergency lapses
             open_until_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
+        kept_ms = EXPIRED_MS if grant.status == "approved" else RECENT_MS
         self._summaries[grant.grant_id] = _Summary(
             consumer=grant.consumer,
             provider=request.provider,
@@ -195,7 +216,7 @@ class GrantCache:
             awaits_action=awaited is not None,
             is_approved=grant.status == "approved",
             was_granted=was_granted,
-            until_ms=request.valid_until_ms,
+            end_ms=end_ms,
             open_until_ms=open_until_ms,
-            evict_at_ms=max(open_until_ms, end_ms + RECENT_MS if was_granted else 0),
+            evict_at_ms=max(open_until_ms, end_ms + kept_ms if was_granted else 0),
         )

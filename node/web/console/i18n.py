@@ -35,7 +35,7 @@ class Translator(Language):
 
         A message without a translation stays English and is marked with `lang="en"`.
         """
-        translated = self._translate_message(text)
+        translated = self.translate_message(text)
         parts = translated.split("`")
         html = Markup("").join(
             Markup("<code>{}</code>").format(part) if index % 2 else part
@@ -47,13 +47,14 @@ class Translator(Language):
 
     def can_translate(self, text: str) -> bool:
         """Return whether a node message is available in this language."""
-        return not text or self.tag == "en" or self._translate_message(text) != text
+        return not text or self.tag == "en" or self.translate_message(text) != text
 
-    def _translate_message(self, text: str) -> str:
+    def translate_message(self, text: str) -> str:
+        """Translate a node message to plain text. One without a translation stays English."""
         if not isinstance(text, LocalizedText):
             return self(text) if text else ""
         values = {
-            name: self._translate_message(value) if isinstance(value, LocalizedText) else value
+            name: self.translate_message(value) if isinstance(value, LocalizedText) else value
             for name, value in text.values.items()
         }
         return self(text.pattern, **values)

@@ -1,15 +1,17 @@
-"""Email notifications about pending decisions, votes, and changes of access and of datasets.
+"""Email notifications about decisions, votes, changes of access and of datasets, and health.
 
 Each email is a digest of all new items. An item is announced once, and again shortly before its
 deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
 A grant's terms are listed in full, but without the consumer's free text, which might name people.
 
 If a department has several nodes, the running node with the lowest id sends the emails. The others
-track what it has announced, and take over a few minutes after it disappears.
+track what it has announced, and take over a few minutes after it disappears. Health
+warnings are the exception: each node sends its own, even while it is cut off from the ledger.
 """
 
 import json
 import re
+import socket
 import time
 from collections.abc import Iterator, Sequence
 from email.message import EmailMessage
@@ -17,6 +19,7 @@ from email.utils import localtime, make_msgid
 from typing import Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
+import msgspec
 import structlog
 
 from common.i18n import N_
@@ -29,7 +32,6 @@ from contracts.grants import Grant, NextAction, get_next_action
 from contracts.text_formatting import is_printable
 from ledger.quotas import select_fairly
 from node.alarms import Alarm
-from node.config import split_email_addresses
 from node.errors import NodeError
 from node.outbound.mail import deliver
 from node.replication.storage.ledger_view import LedgerView
@@ -45,11 +47,13 @@ from node.web.console.views.dataset_changes import (
     describe_dataset_change,
 )
 from node.web.console.views.grant_history import grant_title
-from node.web.console.views.inbox import EXPIRING_MS, SHOWN_MAX
+from node.web.console.views.inbox import SHOWN_MAX
+from node.web.console.views.renewals import format_renewal_command, list_grants_to_renew
 from node.web.handlers.consortium import action_to_json, list_members
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_department_title, list_grant_terms
 from node.web.handlers.ledger_reads import open_snapshot
+from node.web.health.checks import HealthCheck
 
 POLL_INTERVAL_S = 300.0
 """Interval between polls for pending items. A poll sends at most one email per role."""
@@ -72,6 +76,9 @@ TITLE_MAX = 100
 LINE_MAX = 400
 """Maximum length of a line about a changed dataset, in characters."""
 
+FINDING_MAX = 2_000
+"""Maximum length of a health check's text, in characters."""
+
 ANNOUNCED_FILE = "announced.json"
 """File in the `node.spool` directory that records announced items. If lost, all are resent."""
 
@@ -79,6 +86,7 @@ LINK_BREAKS = re.compile(r"://|(?<=[.。．｡:/@＠\\])(?=[^\W\d])|(?<=\d\.)(?=
 """Positions at which a space stops email clients from turning text into a link."""
 
 ROLE_PAGES = {
+    "operator": "/console/node",
     "steward": "/console/inbox",
     "delegate": "/console/consortium",
 }
@@ -91,8 +99,12 @@ ANSWER = N_("A question about your request is awaiting your reply")
 CONFIRM = N_("An emergency request is awaiting your confirmation")
 REVIEW = N_("An emergency access is awaiting your review")
 EXPIRES = N_("Your grant expires soon, and no renewal has been requested")
+EXPIRED = N_("Your grant has expired while it was in use")
+RENEW = N_("Renew it on its page, or with:")
 VOTE = N_("A proposal is awaiting your vote")
 EMAIL_SUBJECT = N_("Pending items")
+WARNINGS_SUBJECT = N_("Node warnings")
+WARNINGS_INTRO = N_("The node of %(node)s needs attention. Run the commands on its server.")
 DEADLINE = N_("Deadline: %(day)s")
 FREE_TEXT = N_("The consumer’s own words, and changes to them, are shown only in the console.")
 MORE = N_("%(count)s more:")
@@ -113,6 +125,8 @@ class Notification(NamedTuple):
         detail: An untrusted line that says who caused the item, and why.
         grant: The grant whose terms the email lists, if any.
         dataset_change: If set, the email describes it and its effect on `grant` instead.
+        remedy: A trusted line that says what to do.
+        check: If set, the email describes this health warning instead.
     """
 
     key: str
@@ -125,6 +139,8 @@ class Notification(NamedTuple):
     detail: str = ""
     grant: Grant | None = None
     dataset_change: DatasetChange | None = None
+    remedy: str = ""
+    check: HealthCheck | None = None
 
 
 def pending_notifications(
@@ -137,10 +153,11 @@ def pending_notifications(
     now_ms: int,
 ) -> Iterator[Notification]:
     """Yield all pending items of a department. Blocks."""
-    for open_grant in grants.for_department(
-        view, own_department, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS
-    ):
+    for open_grant in grants.for_department(view, own_department, now_ms=now_ms, until_ms=0):
         yield from _grant_notifications(view, open_grant, own_department, translator, now_ms)
+    for ending in list_grants_to_renew(view, grants, own_department, now_ms=now_ms):
+        if ending.pending is None or ending.request.valid_until_ms <= now_ms:
+            yield _renewal_notification(view, ending, translator, now_ms)
     for changed, change in list_access_changes(view, grants, own_department, now_ms=now_ms):
         author = change.department and get_department_title(view, change.department, translator)
         yield Notification(
@@ -170,7 +187,7 @@ def pending_notifications(
 def _grant_notifications(
     view: LedgerView, grant: Grant, own_department: str, translator: Translator, now_ms: int
 ) -> Iterator[Notification]:
-    """Yield a notification if a grant awaits this department's action or expires soon."""
+    """Yield a notification if a grant awaits this department's action."""
     awaited = get_next_action(view, grant, time_ms=now_ms)
     grant_id = grant.grant_id.hex()
     page, title = f"/console/requests/{grant_id}", grant_title(view, grant, translator)
@@ -184,21 +201,36 @@ def _grant_notifications(
         yield Notification(
             key, grant.consumer, "steward", sentence, title, awaited.due_ms, page, grant=grant
         )
-        return
-    until_ms = grant.request.valid_until_ms
-    is_renewable = (
-        grant.consumer == own_department and grant.status == "approved" and grant.emergency is None
+
+
+def _renewal_notification(
+    view: LedgerView, grant: Grant, translator: Translator, now_ms: int
+) -> Notification:
+    grant_id, until_ms = grant.grant_id.hex(), grant.request.valid_until_ms
+    has_expired = until_ms <= now_ms
+    return Notification(
+        key=f"{grant_id[:32]} {'ended' if has_expired else 'ends'} {until_ms}",
+        origin=grant.consumer,
+        role="steward",
+        sentence=EXPIRED if has_expired else EXPIRES,
+        title=grant_title(view, grant, translator),
+        due_ms=None if has_expired else until_ms,
+        path=f"/console/requests/{grant_id}",
+        remedy="" if grant.pending else f"{translator(RENEW)} {format_renewal_command(grant)}",
     )
-    if is_renewable and grant.pending is None and now_ms < until_ms < now_ms + EXPIRING_MS:
-        yield Notification(
-            f"{grant_id[:32]} ends {until_ms}",
-            own_department,
-            "steward",
-            EXPIRES,
-            title,
-            until_ms,
-            page,
-        )
+
+
+def _health_notification(check: HealthCheck, own_department: str) -> Notification:
+    return Notification(
+        key=check.key,
+        origin=own_department,
+        role="operator",
+        sentence=check.title,
+        title="",
+        due_ms=check.due_ms,
+        path=ROLE_PAGES["operator"],
+        check=check,
+    )
 
 
 def _action_sentence(grant: Grant, awaited: NextAction, own_department: str) -> str:
@@ -219,8 +251,11 @@ def _truncate(line: str, length_max: int) -> str:
 
 
 def _sanitize_line(text: str) -> str:
-    line = "".join(character if is_printable(character) else " " for character in text)
-    return " ".join(LINK_BREAKS.sub(" ", line).split())
+    return " ".join(LINK_BREAKS.sub(" ", _to_printable(text)).split())
+
+
+def _to_printable(text: str) -> str:
+    return "".join(character if is_printable(character) else " " for character in text)
 
 
 class Notifier:
@@ -256,9 +291,8 @@ class Notifier:
             await self.poll()
         except NodeError as error:
             self._interval_s = min(2 * self._interval_s, BACKOFF_S_MAX)
-            alarms.activate(
-                Alarm("email-failed", f"{error}. {error.remedy}"), about=department_name
-            )
+            alarm = Alarm("email-failed", f"{error}. {error.remedy}", department_name)
+            alarms.activate(alarm, about=department_name)
         else:
             self._interval_s = POLL_INTERVAL_S
             alarms.clear("email-failed", about=department_name)
@@ -267,61 +301,74 @@ class Notifier:
     async def poll(self) -> None:
         """Send the new items, in one email per role.
 
-        Sends nothing while the node is behind the ledger, because the items may be outdated.
+        While the node is behind the ledger, it sends only health warnings, because the other items
+        may be outdated.
 
         Raises:
             NodeError: An email could not be delivered.
         """
-        department = self._department
-        sender = self._current_sender()
-        if department.health.not_ready_reason() is not None or sender == "unclear":
-            return
-        now_ms = department.node.ledger_clock.now_ms()
-        pending = await in_thread(self._pending, now_ms)
-        stages = {notification.key: _stage(notification, now_ms) for notification in pending}
-        announced = {  # min() rearms the reminder if a deadline was postponed
-            key: min(stage, self._announced[key])
-            for key, stage in stages.items()
-            if key in self._announced
-        }
-        monotonic_ms = time.monotonic_ns() // 1_000_000  # ledger time can stand still
-        failure: NodeError | None = None
+        department, before = self._department, dict(self._announced)
+        now_ms, sender = department.node.ledger_clock.now_ms(), self._current_sender()
+        visible = {check.key for check in department.health_checks}
+        warnings = [
+            _health_notification(check, department.name)
+            for check in department.health.notices.select(department.health.checks)
+            if check.key in visible
+        ]
         try:
-            for role, page in ROLE_PAGES.items():
-                recipients = split_email_addresses(getattr(department.config.mail, f"{role}s"))
-                unannounced = [
-                    notification
-                    for notification in pending
-                    if notification.role == role
-                    and announced.get(notification.key, 0) < stages[notification.key]
-                    and monotonic_ms
-                    - self._last_sent_ms.get((role, notification.origin), -COOLDOWN_MS)
-                    >= COOLDOWN_MS
-                ]
-                if recipients and unannounced:
-                    if sender == "this":
-                        email = await in_thread(self._build_email, recipients, unannounced, page)
-                        try:
-                            await deliver(department.config, email)
-                        except NodeError as error:  # still try the other roles' emails
-                            failure = error
-                            continue
-                    self._last_sent_ms |= {
-                        (role, notification.origin): monotonic_ms for notification in unannounced
-                    }
-                    announced |= {
-                        notification.key: stages[notification.key] for notification in unannounced
-                    }
+            failures = [await self._announce("operator", warnings, now_ms=now_ms, sends=True)]
+            if department.health.not_ready_reason() is None and sender != "unclear":
+                pending = await in_thread(self._pending, now_ms)
+                for role in ("steward", "delegate"):
+                    items = [each for each in pending if each.role == role]
+                    sends = sender == "this"
+                    failures.append(await self._announce(role, items, now_ms=now_ms, sends=sends))
         finally:
-            if announced != self._announced:
-                self._announced = announced
-                content = json.dumps(announced, indent=1).encode()
+            if self._announced != before:
+                content = json.dumps(self._announced, indent=1).encode()
                 await in_thread(write_atomically, self._path, content, mode=0o600)
-        if failure is not None:
+        if failure := next(filter(None, failures), None):
             raise failure
 
+    async def _announce(
+        self, role: str, pending: Sequence[Notification], *, now_ms: int, sends: bool
+    ) -> NodeError | None:
+        """Email a role's new items, and forget those that are no longer pending.
+
+        Args:
+            sends: False if another node sends the email, so that this one only keeps track.
+
+        Returns:
+            Why the email could not be delivered, or None. Other roles may still get theirs.
+        """
+        stages = {each.key: _stage(each, now_ms) for each in pending}
+        announced = self._announced[role] = {  # min() rearms the reminder of a postponed deadline
+            key: min(stage, stages[key])
+            for key, stage in self._announced.get(role, {}).items()
+            if key in stages
+        }
+        monotonic_ms = time.monotonic_ns() // 1_000_000  # ledger time can stand still
+        new = [
+            each
+            for each in sorted(pending, key=_by_deadline)
+            if announced.get(each.key, 0) < stages[each.key]
+            and monotonic_ms - self._last_sent_ms.get((role, each.origin), -COOLDOWN_MS)
+            >= COOLDOWN_MS
+        ]
+        config = self._department.config
+        if not (new and config.mail.recipients[role]):
+            return None
+        if sends:
+            try:
+                await deliver(config, await in_thread(self._build_email, role, new))
+            except NodeError as error:
+                return error
+        self._last_sent_ms |= {(role, each.origin): monotonic_ms for each in new}
+        self._announced[role] = announced | {each.key: stages[each.key] for each in new}
+        return None
+
     def _pending(self, now_ms: int) -> list[Notification]:
-        """Return the pending items, earliest deadline first. Blocks."""
+        """Return the pending items on the ledger. Blocks."""
         own_department = self._department.name
         with open_snapshot(self._department) as view:
             members = list_members(view, self._department.node.tip().voters)
@@ -334,7 +381,7 @@ class Notifier:
                 translator=self._translator,
                 now_ms=now_ms,
             )
-            return sorted(pending, key=_by_deadline)
+            return list(pending)
 
     def _current_sender(self) -> Literal["this", "other", "unclear"]:
         """Determine which node sends the emails: "unclear" while a takeover is pending.
@@ -360,47 +407,63 @@ class Notifier:
         self._missed_polls += 1
         return "unclear" if lower_ids and self._missed_polls < TAKEOVER_POLLS else "this"
 
-    def _build_email(
-        self, recipients: Sequence[str], notifications: Sequence[Notification], page: str
-    ) -> EmailMessage:
+    def _build_email(self, role: str, notifications: Sequence[Notification]) -> EmailMessage:
         translator, config = self._translator, self._department.config
-        base_url = config.console.base_url
-        view = self._department.node.view()
-        parts = []
-        for notification in select_fairly(
+        url = config.console.base_url + ROLE_PAGES[role]
+        shown = select_fairly(
             notifications,
             SHOWN_MAX,
             # Many changes to a provider's datasets must not crowd out its other items.
             owner_of=lambda each: f"{each.origin} {each.dataset_change is None}",
-        ):
-            lines = [f"{translator(notification.sentence)}: {sanitize_title(notification.title)}"]
-            if notification.detail:
-                lines.append(sanitize_title(notification.detail))
-            if notification.grant is not None and notification.dataset_change is not None:
-                effect, rows = describe_dataset_change(
-                    view, translator, notification.grant, notification.dataset_change
-                )
-                lines += [effect, *(_truncate(line, LINE_MAX) for line in self._format_rows(rows))]
-            elif notification.grant is not None:
-                lines += self._list_terms(notification.grant)
-            if notification.due_ms is not None:
-                lines.append(
-                    translator(DEADLINE, day=translator.format_datetime(notification.due_ms - 1))
-                )
-            parts.append("\n".join([*lines, base_url + notification.path]))
+        )
+        parts, subject = ["\n".join(self._describe(each)) for each in shown], EMAIL_SUBJECT
         if len(notifications) > SHOWN_MAX:
             more = translator(MORE, count=translator.format_number(len(notifications) - SHOWN_MAX))
-            parts.append(f"{more}\n{base_url}{page}")
+            parts.append(f"{more}\n{url}")
+        if role == "operator":
+            intro = translator(WARNINGS_INTRO, node=self._describe_node())
+            parts, subject = [f"{intro}\n{url}", *parts], WARNINGS_SUBJECT
         email = EmailMessage()
-        email["Subject"] = f"Concordat: {translator(EMAIL_SUBJECT)} ({len(notifications)})"
+        email["Subject"] = f"Concordat: {translator(subject)} ({len(notifications)})"
         email["From"] = config.mail.sender
-        email["To"] = ", ".join(recipients)
+        email["To"] = ", ".join(config.mail.recipients[role])
         email["Date"] = localtime()
         email["Message-ID"] = make_msgid(domain=config.mail.sender.rpartition("@")[2])
         email["Auto-Submitted"] = "auto-generated"  # suppresses auto-replies (RFC 3834)
         text = "\n\n".join([*parts, translator(FOOTER)]) + "\n"
         email.set_content(text, cte="quoted-printable")  # some servers accept only ASCII
         return email
+
+    def _describe_node(self) -> str:
+        """Name this node, so that the operator can tell it from the department's others."""
+        node = self._department.node
+        return f"{node.department} ({socket.gethostname()}, {node.identity.node_id.hex()[:16]})"
+
+    def _describe(self, item: Notification) -> Iterator[str]:
+        """Yield the lines of an email's item. Blocks."""
+        translator = self._translator
+        if item.check is not None:
+            # File names and addresses must stay intact, so only URLs are broken up.
+            finding = translator.translate_message(item.check.text).replace("://", ": //")
+            yield f"{translator(item.sentence)}: {_truncate(_to_printable(finding), FINDING_MAX)}"
+            yield _to_printable(translator.translate_message(item.check.remedy))
+            return
+        yield f"{translator(item.sentence)}: {sanitize_title(item.title)}"
+        if item.detail:
+            yield sanitize_title(item.detail)
+        if item.grant is not None and item.dataset_change is not None:
+            effect, rows = describe_dataset_change(
+                self._department.node.view(), translator, item.grant, item.dataset_change
+            )
+            yield effect
+            yield from (_truncate(line, LINE_MAX) for line in self._format_rows(rows))
+        elif item.grant is not None:
+            yield from self._list_terms(item.grant)
+        if item.due_ms is not None:
+            yield translator(DEADLINE, day=translator.format_datetime(item.due_ms - 1))
+        if item.remedy:
+            yield item.remedy
+        yield self._department.config.console.base_url + item.path
 
     def _list_terms(self, grant: Grant) -> Iterator[str]:
         """Yield the terms that await action as indented lines. Blocks."""
@@ -424,11 +487,11 @@ class Notifier:
             yield f"  {row.label}{self._translator(': ')}{_sanitize_line(row.text)}"
             yield from (f"    {_sanitize_line(line)}" for line in row.changes)
 
-    def _load_announced(self) -> dict[str, int]:
+    def _load_announced(self) -> dict[str, dict[str, int]]:
+        """Return the stage of each announced item, by role and key."""
         try:
-            announced: dict[str, int] = json.loads(self._path.read_bytes())
-            return {str(key): int(stage) for key, stage in announced.items()}
-        except (OSError, ValueError, TypeError, AttributeError):
+            return msgspec.json.decode(self._path.read_bytes(), type=dict[str, dict[str, int]])
+        except (OSError, msgspec.DecodeError):
             return {}
 
 

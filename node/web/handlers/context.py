@@ -26,6 +26,7 @@ from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.node import Node
 from node.replication.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
+from node.web.health.checks import HealthCheck
 from node.web.health.runtime_checks import Health
 from node.web.statistics.updater import UsageStats
 from node.web.tokens import TokenStore
@@ -101,6 +102,15 @@ class DepartmentContext:
     def health(self) -> Health:
         """The node's health checks."""
         return self.shared.health
+
+    @property
+    def health_checks(self) -> list[HealthCheck]:
+        """The checks that this department may see. Read them only on the event loop.
+
+        A hosted department sees only its own. The others describe its host and its host's clients.
+        """
+        checks = self.health.checks
+        return [each for each in checks if not self.is_hosted or each.department == self.name]
 
     @property
     def witness_client(self) -> WitnessClient:

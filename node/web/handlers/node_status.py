@@ -1,7 +1,5 @@
 """Reports a node's status. `node.web.health` has the checks."""
 
-from dataclasses import asdict
-
 from consensus.leader import PeerProgress
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.schemas.sharing import NodeStatus
@@ -14,7 +12,6 @@ def get_status(department: DepartmentContext) -> NodeStatus:
     Call it on the event loop, because it reads the replica.
     """
     node = department.node
-    checks = department.health.checks
     raft = node.replica.raft
     connected = node.network.connected if node.network is not None else frozenset()
     return NodeStatus(
@@ -22,8 +19,8 @@ def get_status(department: DepartmentContext) -> NodeStatus:
         node_id=node.identity.node_id.hex(),
         ledger_id=node.ledger_id.hex(),
         fingerprint=node.genesis.fingerprint,
-        healthy=is_healthy(checks),
-        checks=[] if department.is_hosted else [asdict(check) for check in checks],
+        healthy=is_healthy(department.health.checks),
+        checks=[check.to_json() for check in department.health_checks],
         replica_status=node.status.value,
         role=raft.role.value,
         term=raft.term,

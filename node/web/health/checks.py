@@ -9,27 +9,30 @@ checks. A node is healthy if no check has failed.
 | `warning` | The node works, but action is needed within days.    |
 | `failed`  | Something is not working now.                        |
 
-The remaining checks are in `node.web.health.runtime_checks`.
+Every check that is not `ok` is also a *notice*: the running node shows it in the Inbox, logs it and
+sends it by email. The remaining checks are in `node.web.health.runtime_checks`.
 """
 
 import json
 import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from hashlib import sha256
 from pathlib import Path
-from shlex import quote
+from shlex import join, quote
 from traceback import print_exception
 from typing import Literal, get_args
 
 from cryptography import x509
 
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.issuers import Issuer
 from ledger.errors import LedgerError
 from ledger.timestamps import format_date, format_time
 from node.alarms import ALARMS
-from node.config import Config
+from node.config import INSTALLED_CONFIG, Config
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, NodeError, join_localized
 from node.gateway.exchange.vault import check_vault_exists
 from node.privacy.oidc.issuer_keys import IssuerStatus
@@ -41,7 +44,7 @@ from node.replication.storage.leveldb import check_store_exists
 from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
 from node.system.trusted_time import ClockReading
 from node.web.tls_certificate import create_tls_context, tls_files
-from node.web.tokens import Token, TokenStore
+from node.web.tokens import EXPIRES_SOON_MS, Token, TokenStore
 
 State = Literal["ok", "warning", "failed"]
 
@@ -49,11 +52,47 @@ STATES: tuple[State, ...] = get_args(State)
 """All states, in increasing severity."""
 
 
-EXPIRES_SOON_MS = 14 * DAY_MS
-"""How long before a token or certificate expires its check starts to warn."""
-
 NAMES_MAX = 8
 """Maximum number of names listed in one message."""
+
+TOKENS_MAX = 20
+"""Maximum number of tokens that get a warning or a metric: those that expire first."""
+
+CHECK_TITLES = {
+    "alarm": N_("Alarm"),
+    "backup": N_("Backup"),
+    "certificate": N_("Certificate"),
+    "clocks": N_("Clocks"),
+    "consents": N_("Consents"),
+    "department": N_("Department"),
+    "destruction": N_("Destruction of expired data"),
+    "disk": N_("Disk"),
+    "disk-latency": N_("Disk latency"),
+    "elections": N_("Leader elections"),
+    "hsm": N_("Hardware security module"),
+    "issuers": N_("Identity providers"),
+    "keys": N_("Keys"),
+    "ledger": N_("Ledger"),
+    "mail": N_("Email"),
+    "maintenance": N_("Maintenance"),
+    "openings": N_("Unopened receipts"),
+    "peer-disks": N_("Disks of other nodes"),
+    "peers": N_("Other nodes"),
+    "providers": N_("Nodes of providers"),
+    "public-url": N_("Public URL"),
+    "recount": N_("Recounts"),
+    "siblings": N_("Copies of tokens and files"),
+    "sign-in": N_("My data"),
+    "source-load": N_("Load on data sources"),
+    "sources": N_("Data sources"),
+    "tokens": N_("Tokens"),
+    "usage-index": N_("Usage indexes"),
+    "version": N_("Version"),
+    "voters": N_("Voters"),
+}
+"""The untranslated title of each check of a running node, for pages and emails."""
+
+_UNKNOWN_CAUSE_REMEDY = LocalizedText("Look for the cause in the log: `journalctl -u concordat`.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,23 +101,42 @@ class HealthCheck:
 
     Attributes:
         text: What the check found.
-        remedy: What to do, in full sentences. Empty if no action is needed.
+        remedy: What to do, in full sentences. Empty only if no action is needed.
+        due_ms: Unix time at which the problem stops the service, if that is known.
+        department: Set if the check concerns only one department. A hosted department is shown
+            only such checks of its own.
     """
 
     name: str
     state: State
     text: str
     remedy: str = ""
+    due_ms: int | None = None
+    department: str = field(default="", compare=False)
+
+    def __post_init__(self) -> None:
+        if self.state != "ok" and not self.remedy:  # an error of unknown cause has none
+            object.__setattr__(self, "remedy", _UNKNOWN_CAUSE_REMEDY)
+
+    @property
+    def title(self) -> str:
+        """The untranslated title."""
+        return CHECK_TITLES.get(self.name, self.name)
+
+    @property
+    def key(self) -> str:
+        """Identifies a problem while it lasts. It ignores the text, whose figures keep changing."""
+        remedy_digest = sha256(self.remedy.encode()).hexdigest()[:16]
+        return f"{self.name} {self.state} {self.department} {remedy_digest}"
+
+    def to_json(self) -> dict[str, str]:
+        """Return the name, state, text and remedy."""
+        return {"name": self.name, "state": self.state, "text": self.text, "remedy": self.remedy}
 
 
 def is_healthy(checks: Iterable[HealthCheck]) -> bool:
     """Return True if no check has failed."""
     return all(check.state != "failed" for check in checks)
-
-
-def worst_state(states: Iterable[State]) -> State:
-    """Return the most severe of these states, or "ok" if there are none."""
-    return max(states, key=STATES.index, default="ok")
 
 
 def failed_check(name: str, error: NodeError | LedgerError) -> HealthCheck:
@@ -112,18 +170,31 @@ def format_names(names: Sequence[str]) -> str:
     return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
-def run_local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
-    """Check the keys, TLS certificate, tokens, disks and backup. Blocks on file I/O."""
+def format_command(config: Config, *arguments: str) -> str:
+    """Return a `concordat-node` command for this configuration, which works in any directory."""
+    path = config.file.parent.resolve() / config.file.name
+    options = () if path == INSTALLED_CONFIG else ("--config", str(path))
+    return join(["concordat-node", *arguments, *options])
+
+
+def run_local_checks(
+    config: Config, hosted_configs: Sequence[Config] = (), *, now_ms: int
+) -> list[HealthCheck]:
+    """Check the keys, certificates, tokens, disks and backup. Blocks on file I/O."""
     checks: list[HealthCheck] = []
     for name, check in (
         ("keys", lambda config, _: check_keys(config)),
         ("certificate", _check_certificate),
-        ("tokens", _check_tokens),
         ("disk", _check_disks),
         ("backup", check_backup),
     ):
         with catch_as_failed_check(name, checks):
             checks.append(check(config, now_ms))
+    for each in (config, *hosted_configs):
+        with catch_as_failed_check("tokens", checks):
+            checks.extend(_check_tokens(each, now_ms))
+        with catch_as_failed_check("certificate", checks):
+            checks.extend(_check_client_certificates(each, now_ms))
     return checks
 
 
@@ -171,6 +242,10 @@ def certificate_expiry_ms(config: Config) -> int | None:
         return None
     certificate_file, key_file = files
     create_tls_context(certificate_file, key_file)  # raises if the pair is unusable
+    return _read_expiry_ms(certificate_file)
+
+
+def _read_expiry_ms(certificate_file: Path) -> int:
     try:
         chain = x509.load_pem_x509_certificates(certificate_file.read_bytes())
         return min(int(certificate.not_valid_after_utc.timestamp() * 1000) for certificate in chain)
@@ -182,65 +257,99 @@ def certificate_expiry_ms(config: Config) -> int | None:
         ) from None
 
 
+def check_expiry(
+    name: str, subject: str, remedy: str, *, expires_ms: int, now_ms: int
+) -> HealthCheck:
+    """Warn from `EXPIRES_SOON_MS` before a token or certificate expires, and fail afterwards."""
+    values = {"what": subject, "time": format_time(expires_ms)}
+    if expires_ms <= now_ms:
+        text = LocalizedText("%(what)s expired on %(time)s, and is no longer accepted", **values)
+        return HealthCheck(name, "failed", text, remedy, expires_ms)
+    if expires_ms <= now_ms + EXPIRES_SOON_MS:
+        text = LocalizedText("%(what)s expires on %(time)s", **values)
+        return HealthCheck(name, "warning", text, remedy, expires_ms)
+    text = LocalizedText(
+        "%(what)s is valid until %(day)s", what=subject, day=format_date(expires_ms)
+    )
+    return HealthCheck(name, "ok", text)
+
+
+def _describe_renewal(certificate_file: Path, key_file: Path) -> str:
+    return LocalizedText(
+        "Obtain a new certificate, and install it with `cp NEW.crt %(certificate)s` and "
+        "`cp NEW.key %(key)s`. Then run `systemctl reload concordat`.",
+        certificate=quote(str(certificate_file)),
+        key=quote(str(key_file)),
+    )
+
+
 def _check_certificate(config: Config, now_ms: int) -> HealthCheck:
     expires_ms = certificate_expiry_ms(config)
     if expires_ms is None:
         text = LocalizedText("none: applications use plain HTTP, or a proxy terminates TLS")
         return HealthCheck("certificate", "ok", text)
-    name = config.http.tls_certificate
-    until = format_date(expires_ms)
-    remedy = LocalizedText("Renew %(file)s. The node reloads it automatically.", file=name)
-    if expires_ms <= now_ms:
-        text = LocalizedText(
-            "%(file)s expired on %(day)s: applications will refuse to connect", file=name, day=until
-        )
-        return HealthCheck("certificate", "failed", text, remedy)
-    if expires_ms <= now_ms + EXPIRES_SOON_MS:
-        text = LocalizedText("%(file)s expires on %(day)s", file=name, day=until)
-        return HealthCheck("certificate", "warning", text, remedy)
-    text = LocalizedText("%(file)s is valid until %(day)s", file=name, day=until)
-    return HealthCheck("certificate", "ok", text)
+    subject, remedy = config.http.tls_certificate, _describe_renewal(*tls_files(config))
+    return check_expiry("certificate", subject, remedy, expires_ms=expires_ms, now_ms=now_ms)
 
 
-def _expiry_ms(token: Token) -> int:
-    return token.expires_at_ms
+def _check_client_certificates(config: Config, now_ms: int) -> Iterator[HealthCheck]:
+    """Check the certificates with which the node authenticates to its sources."""
+    for name, table in config.sources.items():
+        try:
+            files = config.base / table["certificate_file"], config.base / table["key_file"]
+            expires_ms = _read_expiry_ms(files[0])
+        except (KeyError, TypeError, OSError):  # it has none, or the `sources` check reports it
+            continue
+        subject = LocalizedText("the client certificate of the source %(name)s", name=name)
+        remedy = _describe_renewal(*files)
+        check = check_expiry("certificate", subject, remedy, expires_ms=expires_ms, now_ms=now_ms)
+        yield replace(check, department=config.node.department)
 
 
-def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
-    tokens = sorted(TokenStore(config.base / config.node.tokens).all(), key=_expiry_ms)
-    expired = [token for token in tokens if token.expires_at_ms <= now_ms]
-    expiring = [token for token in tokens if token.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
-    if expiring:
-        first = expiring[0]
-        options = [f"--role {first.role}"]
-        options.extend(f"--dataset {quote(name)}" for name in first.datasets)
-        if first.application and first.application != first.name:
-            options.append(f"--application {quote(first.application)}")
+def _list_tokens_by_expiry(config: Config) -> list[Token]:
+    tokens = TokenStore(config.base / config.node.tokens).all()
+    return sorted(tokens, key=lambda token: token.expires_at_ms)
+
+
+def _check_tokens(config: Config, now_ms: int) -> Iterator[HealthCheck]:
+    """Yield a check for each token that expires soon or has expired, or else one for all."""
+    department, tokens = config.node.department, _list_tokens_by_expiry(config)
+    expiring = [token for token in tokens if token.expires_soon(now_ms)]
+    # Tokens that expired long ago must not crowd out one that is about to stop an application.
+    expiring.sort(key=lambda token: abs(token.expires_at_ms - now_ms))
+    for token in expiring[:TOKENS_MAX]:
+        subject = LocalizedText("the token %(name)s of %(who)s", name=token.name, who=department)
         remedy = LocalizedText(
-            "Remove it with `concordat-node token revoke %(name)s`. If it is still needed, "
-            "create a new one with `concordat-node token add %(name)s %(options)s`.",
-            name=quote(first.name),
-            options=" ".join(options),
+            "Run `%(command)s`, and give the new token to its user. If nobody needs it, use "
+            "`revoke` instead of `rotate`.",
+            command=format_command(config, "token", "rotate", token.name),
         )
-        if expired:
-            names = format_names([token.name for token in expired])
-            text = LocalizedText("expired and no longer accepted: %(names)s", names=names)
-            return HealthCheck("tokens", "failed", text, remedy)
-        expiries = [
-            LocalizedText(
-                "%(name)s on %(day)s", name=token.name, day=format_date(token.expires_at_ms)
-            )
-            for token in expiring
-        ]
-        text = LocalizedText("expires soon: %(names)s", names=format_names(expiries))
-        return HealthCheck("tokens", "warning", text, remedy)
+        check = check_expiry(
+            "tokens", subject, remedy, expires_ms=token.expires_at_ms, now_ms=now_ms
+        )
+        yield replace(check, department=department)
+    if len(expiring) > TOKENS_MAX:
+        text = LocalizedText(
+            "further tokens of %(who)s that expire soon or have expired: %(count)s",
+            who=department,
+            count=len(expiring) - TOKENS_MAX,
+        )
+        remedy = LocalizedText(
+            "List them with `%(command)s`, and rotate or revoke each.",
+            command=format_command(config, "token", "list"),
+        )
+        yield HealthCheck("tokens", "warning", text, remedy, department=department)
     if not tokens:
-        return HealthCheck(
-            "tokens", "ok", LocalizedText("there are none: no application can use this node yet")
+        text = LocalizedText("%(who)s has none, so no application can connect yet", who=department)
+        yield HealthCheck("tokens", "ok", text, department=department)
+    elif not expiring:
+        text = LocalizedText(
+            "%(who)s has %(count)s; the first expires on %(day)s",
+            who=department,
+            count=len(tokens),
+            day=format_date(tokens[0].expires_at_ms),
         )
-    until = format_date(tokens[0].expires_at_ms)
-    text = LocalizedText("%(count)s; the first expires on %(day)s", count=len(tokens), day=until)
-    return HealthCheck("tokens", "ok", text)
+        yield HealthCheck("tokens", "ok", text, department=department)
 
 
 # Backups.
@@ -258,9 +367,6 @@ BACKUP_STALE_MS = 3 * DAY_MS
 """Age of the last backup at which the check starts to warn."""
 
 
-_BACKUP_REMEDY = LocalizedText("Run `concordat-node backup FILE` now, and schedule it.")
-
-
 def read_last_backup_ms(config: Config) -> int | None:
     """Return the Unix time of the last backup, or None if it is unknown."""
     try:
@@ -272,18 +378,18 @@ def read_last_backup_ms(config: Config) -> int | None:
 def check_backup(config: Config, now_ms: int) -> HealthCheck:
     """Check the age of a department's last backup. Blocks on file I/O."""
     last_backup_ms = read_last_backup_ms(config)
+    command = format_command(config, "backup", "FILE")
+    remedy = LocalizedText("Run `%(command)s` now, and schedule it.", command=command)
     if last_backup_ms is None:
-        return HealthCheck(
-            "backup", "warning", LocalizedText("none has been made yet"), _BACKUP_REMEDY
-        )
+        return HealthCheck("backup", "warning", LocalizedText("none has been made yet"), remedy)
     text = LocalizedText("the last one was made on %(day)s", day=format_date(last_backup_ms))
     if now_ms - last_backup_ms >= BACKUP_STALE_MS:
-        return HealthCheck("backup", "warning", text, _BACKUP_REMEDY)
+        return HealthCheck("backup", "warning", text, remedy)
     with suppress(FileNotFoundError):
         failed_s = (config.path(config.node.spool) / COPY_FAILED_FILE).stat().st_mtime
         if now_ms - failed_s * 1000 < BACKUP_STALE_MS:  # otherwise copies were turned off
             text = LocalizedText("the last copy of the ledger failed, so a restore would be slower")
-            remedy = LocalizedText("Run `concordat-node backup FILE`, which shows the cause.")
+            remedy = LocalizedText("Run `%(command)s`, which shows the cause.", command=command)
             return HealthCheck("backup", "warning", text, remedy)
     return HealthCheck("backup", "ok", text)
 
@@ -471,11 +577,6 @@ SAMPLES_MAX = 56
 FULL_SOON_MS = 30 * DAY_MS
 """The check warns if a disk will be full within this time, and fails within a tenth of it."""
 
-_DISK_REMEDY = LocalizedText(
-    "Free disk space, or give the node a larger disk. A node stops when its disk is full, and "
-    "restarts once there is space."
-)
-
 
 @dataclass(frozen=True, slots=True)
 class Disk:
@@ -554,30 +655,38 @@ def check_directories(config: Config) -> None:
 def _check_disks(config: Config, now_ms: int) -> HealthCheck:
     check_directories(config)
     samples = _load_samples(config)
-    states: list[State] = []
-    texts = []
-    for disk in list_disks(config):
-        full_at_ms = forecast_full_ms(disk, samples, now_ms=now_ms)
-        remaining_ms = full_at_ms - now_ms if full_at_ms else FULL_SOON_MS
-        if disk.free_bytes < FREE_BYTES_MIN or remaining_ms < FULL_SOON_MS // 10:
-            states.append("failed")
-        elif remaining_ms < FULL_SOON_MS:
-            states.append("warning")
-        else:
-            states.append("ok")
+    checks = [_check_disk(disk, samples, now_ms) for disk in list_disks(config)]
+    worst = max(checks, key=lambda check: STATES.index(check.state))
+    return replace(worst, text=join_localized([check.text for check in checks]))
+
+
+def _check_disk(
+    disk: Disk, samples: Iterable[tuple[int, Mapping[str, int]]], now_ms: int
+) -> HealthCheck:
+    text = LocalizedText(
+        "%(free)s of %(size)s free at %(directory)s",
+        free=_format_size(disk.free_bytes),
+        size=_format_size(disk.size_bytes),
+        directory=disk.directory,
+    )
+    full_at_ms = forecast_full_ms(disk, samples, now_ms=now_ms)
+    if full_at_ms:
         text = LocalizedText(
-            "%(free)s of %(size)s free at %(directory)s",
-            free=_format_size(disk.free_bytes),
-            size=_format_size(disk.size_bytes),
-            directory=disk.directory,
+            "%(free)s, enough until about %(day)s", free=text, day=format_date(full_at_ms)
         )
-        if full_at_ms:
-            text = LocalizedText(
-                "%(free)s, enough until about %(day)s", free=text, day=format_date(full_at_ms)
-            )
-        texts.append(text)
-    state = worst_state(states)
-    return HealthCheck("disk", state, join_localized(texts), "" if state == "ok" else _DISK_REMEDY)
+    remaining_ms = full_at_ms - now_ms if full_at_ms else FULL_SOON_MS
+    is_failed = disk.free_bytes < FREE_BYTES_MIN or remaining_ms < FULL_SOON_MS // 10
+    if not is_failed and remaining_ms >= FULL_SOON_MS:
+        return HealthCheck("disk", "ok", text)
+    mount = next(path for path in (disk.directory, *disk.directory.parents) if path.is_mount())
+    remedy = LocalizedText(
+        "Enlarge the disk, or delete files that are not the node's: `du -xh --max-depth=3 "
+        "%(mount)s` shows what uses the space. A node stops when its disk is full.",
+        mount=quote(str(mount)),
+    )
+    return HealthCheck(
+        "disk", "failed" if is_failed else "warning", text, remedy, full_at_ms or None
+    )
 
 
 def _format_size(size_bytes: int) -> str:
@@ -603,10 +712,6 @@ class LocalStats:
     disks: Sequence[Disk]
 
 
-TOKENS_MAX = 20
-"""Maximum number of tokens whose expiry is exported as a metric."""
-
-
 def read_local_stats(config: Config) -> LocalStats:
     """Read the values behind the file-based checks, omitting any that cannot be read."""
     certificate_ms: int | None = None
@@ -615,7 +720,7 @@ def read_local_stats(config: Config) -> LocalStats:
     with suppress(NodeError, OSError, ValueError):
         certificate_ms = certificate_expiry_ms(config)
     with suppress(NodeError):
-        tokens = sorted(TokenStore(config.base / config.node.tokens).all(), key=_expiry_ms)
+        tokens = _list_tokens_by_expiry(config)
     with suppress(OSError):
         disks = list_disks(config)
     expiries = {token.name: token.expires_at_ms for token in tokens[:TOKENS_MAX]}

@@ -5,7 +5,7 @@ key, so it needs no token. Other members receive the rest of a `HealthResponse`,
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from typing import Annotated, NamedTuple, get_args
@@ -20,6 +20,7 @@ from ledger.checkpoints import signatures_needed
 from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
 from node.alarms import ALARMS
+from node.config import Config
 from node.errors import LocalizedText, NodeError, join_localized
 from node.gateway.exchange.consumer.balancer import LoadBalancer
 from node.gateway.exchange.provider.readiness import find_clock_skew_reason
@@ -57,6 +58,7 @@ from node.web.health.exchange_checks import SourceLoadMonitor, check_ejections
 from node.web.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.web.health.lateness import LatenessMonitor, ServedDepartment
 from node.web.health.missing_consents import check_missing_consents
+from node.web.health.notices import NoticeTracker
 from node.web.health.siblings import SiblingComparison
 from node.web.health.voters import (
     VOTER_FAULTS,
@@ -147,6 +149,9 @@ class Health:
         local_stats: The values behind the file-based checks, refreshed every
             `FILE_CHECK_INTERVAL_S`.
         inventory_checks: The latest results of `node.admin.server.inventory`.
+        public_url_checks: The latest results of `node.web.health.public_url`.
+        list_hosted_configs: Returns the current configurations of the hosted departments.
+        notices: Selects the warnings that are logged and sent by email.
         refreshers: They update cached results for `doctor`, which gets the old ones on a timeout.
     """
 
@@ -156,6 +161,9 @@ class Health:
         self._local_checks: Sequence[HealthCheck] = ()
         self.refreshers: list[Step] = [self._refresh_local_checks]
         self.inventory_checks: Sequence[HealthCheck] = ()
+        self.public_url_checks: Sequence[HealthCheck] = ()
+        self.list_hosted_configs: Callable[[], list[Config]] = list
+        self.notices = NoticeTracker()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
         self.source_load = SourceLoadMonitor(node.metrics)
@@ -188,10 +196,11 @@ class Health:
         """All checks. Those that read files are cached for `FILE_CHECK_INTERVAL_S`."""
         return [
             *self.live_checks(),
-            self._check_sources(),
+            *self._check_sources(),
             *self._check_mail(),
             *self.inventory_checks,
             *self._local_checks,
+            *self.public_url_checks,
         ]
 
     @property
@@ -204,17 +213,19 @@ class Health:
         return self._is_healthy and self.not_ready_reason() is None
 
     async def run(self) -> None:
-        """Run the file-based checks periodically until cancelled."""
+        """Run the file-based checks and log all warnings periodically, until cancelled."""
         await run_periodically(self._check_files, interval_s=FILE_CHECK_INTERVAL_S)
 
     async def _refresh_local_checks(self) -> None:
-        run = partial(run_local_checks, self._node.config, now_ms=self._node.clock.now_ms())
+        config, now_ms = self._node.config, self._node.clock.now_ms()
+        run = partial(run_local_checks, config, self.list_hosted_configs(), now_ms=now_ms)
         self._local_checks = await run_in_daemon_thread(run)  # the disk may have stalled
 
     async def _check_files(self) -> None:
         config = self._node.config
         now_ms = self._node.clock.now_ms()
         await self._refresh_local_checks()
+        self.notices.log(self.checks, now_ms=now_ms)
         self.local_stats = await in_thread(read_local_stats, config)
         self._installed = await in_thread(_installed_version)
         try:
@@ -534,40 +545,32 @@ class Health:
     def _check_alarms(self) -> list[HealthCheck]:
         """Return one check for each alarm code that no other check reports."""
         alarms = self._node.alarms
-        checks = []
-        for code in alarms.codes:
-            if code not in _REPORTED_BY_OTHER_CHECKS:
-                details = alarms.get_details(code)
-                is_failure = code in ("disk-unavailable", "reload-failed")
-                state: State = "failed" if is_failure else "warning"
-                last: str = details[-1]
-                if len(details) > 1:
-                    last = LocalizedText(
-                        "%(last)s (and %(more)s more)", last=last, more=len(details) - 1
-                    )
-                text = LocalizedText("%(code)s: %(detail)s", code=code, detail=last)
-                checks.append(HealthCheck("alarm", state, text, ALARMS[code].remedy))
-        return checks
+        return [
+            _check_alarm(code, department, details)
+            for code in alarms.codes
+            if code not in _REPORTED_BY_OTHER_CHECKS
+            for department, details in alarms.group_by_department(code).items()
+        ]
 
-    def _check_sources(self) -> HealthCheck:
+    def _check_sources(self) -> list[HealthCheck]:
         """Report the latest results of `node.admin.server.source_monitor`."""
-        problems = self._node.alarms.get_details("source-incompatible")
-        if problems:
-            return HealthCheck(
-                "sources", "failed", " ".join(problems), ALARMS["source-incompatible"].remedy
-            )
         text = LocalizedText("%(count)s healthy", count=len(self._node.config.sources))
-        return HealthCheck("sources", "ok", text)
+        failed = self._report_alarms("source-incompatible", name="sources", state="failed")
+        return failed or [HealthCheck("sources", "ok", text)]
 
     def _check_mail(self) -> list[HealthCheck]:
         """Report whether the latest emails were accepted. `doctor` probes the server itself."""
-        failures = self._node.alarms.get_details("email-failed")
-        if failures:
-            text = " ".join(failures)
-            return [HealthCheck("mail", "warning", text, ALARMS["email-failed"].remedy)]
+        if failed := self._report_alarms("email-failed", name="mail", state="warning"):
+            return failed
         server = self._node.config.mail.server
         text = LocalizedText("%(server)s accepts email", server=server)
         return [HealthCheck("mail", "ok", text)] if server else []
+
+    def _report_alarms(self, code: str, *, name: str, state: State) -> list[HealthCheck]:
+        return [
+            HealthCheck(name, state, " ".join(details), ALARMS[code].remedy, department=department)
+            for department, details in self._node.alarms.group_by_department(code).items()
+        ]
 
     # Readiness.
 
@@ -702,6 +705,15 @@ class Health:
         assert member is not None, "a member's node is in the state"
         address = self._node.config.peers.get(node_id.hex(), member.description.rpc_address)
         return LocalizedText("%(who)s at %(address)s", who=member.department, address=address)
+
+
+def _check_alarm(code: str, department: str, details: Sequence[str]) -> HealthCheck:
+    state: State = "failed" if code in ("disk-unavailable", "reload-failed") else "warning"
+    last = details[-1]
+    if len(details) > 1:
+        last = LocalizedText("%(last)s (and %(more)s more)", last=last, more=len(details) - 1)
+    text = LocalizedText("%(code)s: %(detail)s", code=code, detail=last)
+    return HealthCheck("alarm", state, text, ALARMS[code].remedy, department=department)
 
 
 def _installed_version() -> str:

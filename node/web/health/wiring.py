@@ -3,15 +3,17 @@
 from collections.abc import Sequence
 from functools import partial
 
+from node.outbound.http import Outgoing
 from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.replication.credentials.identity import Identity
 from node.replication.runtime.lifecycle import Lifecycle
 from node.system.periodic import run_periodically
 from node.web.health.key_monitor import PROBE_INTERVAL_S, probe_keys
+from node.web.health.public_url import PublicUrlMonitor
 from node.web.health.runtime_checks import HEALTH_METHOD, Health
 
 
-def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
+def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys, outgoing: Outgoing) -> Health:
     """Run the health checks in the background, and serve their results to `doctor`."""
     health = Health(lifecycle.node, issuer_keys)
     lifecycle.add_rpc_handlers({HEALTH_METHOD: health.serve}, even_out_of_service=True)
@@ -19,6 +21,9 @@ def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys) -> Health:
     lifecycle.add_worker(health.watch_peers, start_immediately=True)
     lifecycle.add_worker(health.lateness.run, start_immediately=True)
     lifecycle.add_worker(health.source_load.run, start_immediately=True)
+    monitor = PublicUrlMonitor(lifecycle.node, health, outgoing)
+    health.refreshers.append(monitor.poll)
+    lifecycle.add_worker(monitor.run, start_immediately=True)
     return health
 
 

@@ -13,10 +13,13 @@ from starlette.responses import RedirectResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
+from common.tokens import EXPIRY_HEADER
+from ledger.timestamps import format_rfc3339
 from node.config import parse_trusted_networks
 from node.replication.runtime.node import Node
 from node.web.handlers.problems import Problem
 from node.web.http.admission import CALL_PATHS, CONSOLE_PATHS, HEALTH_PATHS, STREAM_PATHS
+from node.web.tokens import Token
 
 SECURITY_HEADERS = (
     (b"x-content-type-options", b"nosniff"),
@@ -210,7 +213,7 @@ class RequestMiddleware:
             if message["type"] == "http.response.start":
                 status = message["status"]
                 present = dict(message["headers"])
-                defaults = self._default_headers(request_id)
+                defaults = self._default_headers(scope, request_id)
                 missing = [(name, value) for name, value in defaults if name not in present]
                 message["headers"] = [*message["headers"], *missing]
             await send(message)
@@ -234,7 +237,7 @@ class RequestMiddleware:
                     _metric_kind(scope), f"{status // 100}xx", duration_s
                 )
 
-    def _default_headers(self, request_id: str) -> list[tuple[bytes, bytes]]:
+    def _default_headers(self, scope: Scope, request_id: str) -> list[tuple[bytes, bytes]]:
         node = self._node
         headers = [
             (b"cache-control", b"no-store"),
@@ -247,6 +250,10 @@ class RequestMiddleware:
         if certificate is not None:
             value = f"{certificate.tree_size}:{certificate.root.hex()}"
             headers.append((b"concordat-checkpoint", value.encode()))
+        token: Token | None = scope.get("state", {}).get("token")
+        if token is not None and token.expires_soon(node.clock.now_ms()):
+            expiry = format_rfc3339(token.expires_at_ms)
+            headers.append((EXPIRY_HEADER.lower().encode(), expiry.encode()))
         return headers
 
 

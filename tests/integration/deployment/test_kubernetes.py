@@ -299,7 +299,7 @@ def test_values_are_merged_only_if_they_are_valid(city: HelmConsortium) -> None:
     add_token, doctor = page_section("Run commands", guide="kubernetes.md")
     city.follow([add_token])
     report = city.cluster.wait_for_success(doctor)
-    assert report.startswith("healthy") and "read by others" not in report
+    assert report.startswith(("healthy", "working")) and "read by others" not in report
 
 
 def test_failed_backup_is_an_event_and_leaves_the_pod_ready(city: HelmConsortium) -> None:

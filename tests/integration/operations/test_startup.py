@@ -282,7 +282,7 @@ def test_doctor_readiness_and_status_agree_on_health(tmp_path: Path) -> None:
         tokens.append({**tokens[0], "name": "old", "sha256": "0" * 64, "expires_at_ms": 1})
         (node.folder / "tokens.json").write_text(json.dumps(tokens))
         wait_for(lambda: verdicts() == {False}, "the expired token to be seen")
-        assert "revoke old" in doctor(node)["tokens"][0]["remedy"]
+        assert "rotate old" in doctor(node)["tokens"][0]["remedy"]
         assert node.process is not None
         node.process.send_signal(signal.SIGSTOP)
         assert "does not respond" in doctor(node)["node"][0]["text"]

@@ -149,7 +149,7 @@ def test_restored_node_lists_what_is_left(tmp_path: Path) -> None:
                 steps = await list_steps(new)
             assert "should host" not in steps
             assert "transport has not authorized" in steps
-            assert "transport has no recent backup" in steps
+            assert "transport: none has been made yet" in steps
 
     event_loop.run(scenario())
 

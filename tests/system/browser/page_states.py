@@ -96,7 +96,7 @@ _PAGE_SIZE_JS = (
 def run_city(directory: Path, browser: "Browser") -> Iterator[RunningCity]:
     """Run the first scenes of the demo and leave pending work on each page."""
     cluster = Cluster(directory)
-    bootstrap_cluster(cluster, FREQUENT_INDEXING, token_days=90)
+    bootstrap_cluster(cluster, FREQUENT_INDEXING)
     stack = ExitStack()
     try:
         person = stack.enter_context(run_issuer(cluster))

@@ -1,24 +1,28 @@
-"""The steward's inbox: pending decisions, outgoing requests and expiring grants."""
+"""The steward's inbox: decisions, health warnings, outgoing requests and expiring grants."""
 
 from functools import partial
 from typing import NamedTuple
 
-from contracts.calendars import DAY_MS
+from anyio.from_thread import run_sync
+
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from ledger.quotas import select_fairly
+from node.alarms import ALARMS
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage
-from node.web.console.views.access_changes import list_access_changes
+from node.web.console.views.access_changes import AccessChange, list_access_changes
 from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import find_last_message
 from node.web.console.views.grants import STATUSES, get_grant_status
+from node.web.console.views.renewals import (
+    EXPIRING_MS,
+    format_renewal_command,
+    list_grants_to_renew,
+)
 from node.web.handlers.ledger_reads import open_snapshot
 
 SHOWN_MAX = 50
 """Maximum number of rows in each list."""
-
-EXPIRING_MS = 30 * DAY_MS
-"""A grant is listed as expiring this long before its end."""
 
 
 class InboxItem(NamedTuple):
@@ -33,10 +37,13 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
     """List what awaits this department, what it awaits from others, and what expires soon."""
     own_department = ctx.department.name
     now_ms = ctx.department.node.ledger_clock.now_ms()
+    checks = run_sync(lambda: ctx.department.health_checks)
     incoming: list[tuple[Grant, NextAction]] = []
     outgoing: list[tuple[Grant, NextAction]] = []
-    expiring: list[Grant] = []
     with open_snapshot(ctx.department) as view:
+        to_renew = list_grants_to_renew(view, ctx.open_grants, own_department, now_ms=now_ms)
+        expired = [grant for grant in to_renew if grant.request.valid_until_ms <= now_ms]
+        expiring = to_renew[len(expired) :]
         for grant in ctx.open_grants.for_department(
             view, own_department, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS
         ):
@@ -45,20 +52,13 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
                 incoming.append((grant, awaited))
             elif awaited is not None and grant.consumer == own_department:
                 outgoing.append((grant, awaited))
-            is_expiring = grant.request.valid_until_ms < now_ms + EXPIRING_MS
-            if is_expiring and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None:
+            if _is_expiring(view, grant, now_ms) and grant not in expiring:
                 expiring.append(grant)
         incoming.sort(key=_by_deadline)
         outgoing.sort(key=_by_deadline)
         expiring.sort(key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
-        changes = [
-            (grant, change)
-            for grant, change in list_access_changes(
-                view, ctx.open_grants, own_department, now_ms=now_ms
-            )
-            if ctx.token.covers(grant.request.dataset_name)
-        ]
         deadlines = [awaited.due_ms for _, awaited in incoming if awaited.due_ms]
+        changes, change_count = _list_changes(ctx, view, now_ms)
         return ctx.render(
             "inbox.html",
             has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
@@ -69,28 +69,51 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
                 )
             ],
             outgoing=[_build_item(view, *item) for item in outgoing[:SHOWN_MAX]],
+            expired=expired[::-1][:SHOWN_MAX],
             expiring=expiring[:SHOWN_MAX],
-            changes=[
-                (grant, get_grant_status(view, grant, now_ms), change)
-                for grant, change in select_fairly(
-                    changes,
-                    SHOWN_MAX,
-                    # Many changes to a provider's datasets must not crowd out its revocation.
-                    owner_of=lambda item: f"{item[1].department} {item[1].sentence}",
-                )
-            ],
+            renewal_commands={grant.grant_id: format_renewal_command(grant) for grant in to_renew},
+            warnings=[check for check in checks if check.state != "ok"],
+            alarms=ALARMS,
+            changes=changes,
             describe_dataset_change=partial(
                 describe_dataset_change, ctx.department.node.view(), ctx.translator
             ),
             statuses=STATUSES,
             counts={
-                "changes": len(changes),
+                "changes": change_count,
                 "incoming": len(incoming),
                 "outgoing": len(outgoing),
+                "expired": len(expired),
                 "expiring": len(expiring),
             },
             now_ms=now_ms,
         )
+
+
+def _is_expiring(view: LedgerView, grant: Grant, now_ms: int) -> bool:
+    ends_soon = grant.request.valid_until_ms < now_ms + EXPIRING_MS
+    return ends_soon and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
+
+
+def _list_changes(
+    ctx: PageContext, view: LedgerView, now_ms: int
+) -> tuple[list[tuple[Grant, str, AccessChange]], int]:
+    """Return the changes of access to show, each with its grant's status, and the number of all."""
+    changes = [
+        (grant, change)
+        for grant, change in list_access_changes(
+            view, ctx.open_grants, ctx.department.name, now_ms=now_ms
+        )
+        if ctx.token.covers(grant.request.dataset_name)
+    ]
+    shown = select_fairly(
+        changes,
+        SHOWN_MAX,
+        # Many changes to a provider's datasets must not crowd out its revocation.
+        owner_of=lambda item: f"{item[1].department} {item[1].sentence}",
+    )
+    rows = [(grant, get_grant_status(view, grant, now_ms), change) for grant, change in shown]
+    return rows, len(changes)
 
 
 def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:

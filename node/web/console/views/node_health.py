@@ -19,7 +19,7 @@ async def _show_node_health(ctx: PageContext) -> PageResponse:
     department = ctx.department
     node_status = get_status(department)
     obstacle = department.health.not_ready_reason()
-    checks = [] if department.is_hosted else department.health.checks
+    checks = department.health_checks
     headline_check = "" if obstacle is None else "ledger"  # already shown as the headline
     peers = [] if department.is_hosted else department.health.peers
     return ctx.render(

@@ -87,7 +87,7 @@ def test_fresh_node_fails_only_liveness_checks(node_dir: Path) -> None:
 def test_check_command_inspects_only_files_and_sources(node_dir: Path) -> None:
     command = ["check", "--config", str(node_dir / "node.toml")]
     result = CliRunner().invoke(main, command)
-    assert result.exit_code == 0 and result.output.startswith("healthy")
+    assert result.exit_code == 0 and result.output.startswith("working, but needs attention")
     assert "it is not running" not in result.output
     append_config(node_dir, SOURCE + 'kind = "csv"\npath = "missing.csv"\n')
     result = CliRunner().invoke(main, command)

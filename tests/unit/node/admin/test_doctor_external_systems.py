@@ -189,7 +189,7 @@ def test_public_url_must_lead_here_with_a_lasting_certificate(
 
 
 def test_unreachable_systems_are_warnings(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.admin.doctor.external_systems.REQUEST_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("node.outbound.probe.REQUEST_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         consoles = f'[consoles]\nhealth = "http://127.0.0.1:{silent.getsockname()[1]}"'
         assert "timed out" in diagnose(folder, "consoles", consoles).text

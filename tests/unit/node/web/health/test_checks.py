@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from node.replication.peers import DialFailure
 from node.web.health.checks import (
     DAY_MS,
     SAMPLE_INTERVAL_MS,
+    TOKENS_MAX,
     Disk,
     HealthCheck,
     PeerState,
@@ -27,6 +29,7 @@ from node.web.health.checks import (
     run_local_checks,
     sample_free_space,
 )
+from node.web.tokens import TokenStore
 
 NOW_MS = 1_800_000_000_000
 DIAL_FAILURE = DialFailure("nobody listens there", "Does that node run?")
@@ -51,7 +54,7 @@ def test_tokens_and_certificates_warn_two_weeks_before_expiry(
 ) -> None:
     until = datetime.fromtimestamp(NOW_MS / 1000, UTC) + timedelta(days=days)
     (config.base / "apps.pem").write_bytes(certificate(config.base / "apps.key", until))
-    tokens = json.loads((config.base / "tokens.json").read_text())
+    tokens = json.loads((config.base / "tokens.json").read_text())[:1]
     for token in tokens:
         token["expires_at_ms"] = NOW_MS + days * DAY_MS
     (config.base / "tokens.json").write_text(json.dumps(tokens))
@@ -62,12 +65,26 @@ def test_tokens_and_certificates_warn_two_weeks_before_expiry(
     assert check(changed, "tokens").state == check(changed, "certificate").state == state
 
 
-def test_remedy_for_expired_token_keeps_its_restrictions(config: Config) -> None:
-    path = config.base / "tokens.json"
-    token = json.loads(path.read_text())[0] | {"name": "desk", "role": "app", "expires_at_ms": 1}
-    path.write_text(json.dumps([token | {"datasets": ["a/b", "a/c"], "application": "rent"}]))
-    command = "token add desk --role app --dataset a/b --dataset a/c --application rent`"
-    assert command in check(config, "tokens").remedy
+def test_forgotten_tokens_do_not_hide_one_that_is_about_to_expire(config: Config) -> None:
+    tokens = TokenStore(config.base / "tokens.json")
+    tokens.path.unlink()
+    for number in range(TOKENS_MAX + 2):
+        tokens.add(name=f"old-{number}", role="app", expires_at_ms=number)
+    tokens.add(name="desk", role="app", expires_at_ms=NOW_MS + DAY_MS)
+    first, *_, last = [x for x in run_local_checks(config, now_ms=NOW_MS) if x.name == "tokens"]
+    assert f"`concordat-node token rotate desk --config {config.file}`" in first.remedy
+    assert first.due_ms == NOW_MS + DAY_MS
+    assert last.text.endswith(": 3") and "token list" in last.remedy
+
+
+def test_client_certificate_of_a_source_warns_before_expiry(config: Config) -> None:
+    until = datetime.fromtimestamp(NOW_MS / 1000, UTC) + timedelta(days=3)
+    (config.base / "client.pem").write_bytes(certificate(config.base / "client.key", until))
+    source = {"certificate_file": "client.pem", "key_file": "client.key"}
+    checks = run_local_checks(replace(config, sources={"flats": source, "x": {}}), now_ms=NOW_MS)
+    [warning] = [each for each in checks if each.name == "certificate" and each.state != "ok"]
+    assert "source flats expires" in warning.text
+    assert f"`cp NEW.key {config.base / 'client.key'}`" in warning.remedy
 
 
 def test_unreadable_certificate_expiry_does_not_stop_other_checks(config: Config) -> None:
