@@ -82,20 +82,25 @@ class RecoveryConsortium:
         days_passed: How far the true time is ahead of this process's clock.
     """
 
+    departments: Sequence[str] = (*BYSTANDERS, *PARTIES)
+    voters: Sequence[str] = VOTERS
+    settings: Sequence[Setting] = (Setting("index-interval-ms", 10_000),)
+    token_days = CREDENTIAL_DAYS
+
     def __init__(self, root: Path, issuer: JsonApi, service: JsonApi, second_nodes: bool) -> None:
         self.folder, self._snapshot = root / "live", root / "snapshot"
         self.issuer, self.service = issuer, service
         issuer.respond = self._respond_as_issuer
         service.respond = lambda _: {"number": "1"}
         owners = {f"{name}-2": name for name in PARTIES if second_nodes}
-        titles = {name: name.title() for name in (*PARTIES, *BYSTANDERS, *owners)}
+        titles = {name: name.title() for name in (*self.departments, *owners)}
         self.cluster = Cluster(self.folder, titles)
         bootstrap_cluster(
             self.cluster,
-            [Setting("index-interval-ms", 10_000)],
-            voters=VOTERS,
+            self.settings,
+            voters=self.voters,
             second_nodes=owners,
-            token_days=CREDENTIAL_DAYS,
+            token_days=self.token_days,
         )
         self.nodes = dict(self.cluster.departments)
         self.days_passed = 0
@@ -235,7 +240,7 @@ class RecoveryConsortium:
 
     def pass_proposal(self, command: Sequence[str]) -> str:
         """Run a `propose` command, have the others approve, and return the command's output."""
-        running = [name for name in (*BYSTANDERS, *PARTIES) if self.nodes[name].process]
+        running = [name for name in self.departments if self.nodes[name].process]
         output = self.run_as(running[0], "delegate", [*command, "--format=json"])
         proposal, _ = json.JSONDecoder().raw_decode(output)
         path = f"/v1/proposals/{proposal['record_id']}"
@@ -261,7 +266,7 @@ class RecoveryConsortium:
         body["id_token"] = self._issue_id_token(person, nonce)
         return self.post(PORTAL, "portal", f"/v1/my-data/{path}", body)
 
-    def open_my_data(self, person: str) -> str:
+    def open_my_data(self, person: str, **query: Any) -> str:
         """Sign in to My data as a browser does, and return the page's HTML."""
         url = self.nodes[PORTAL].url
         with httpx2.Client(base_url=url, trust_env=False, timeout=WAIT_S) as browser:
@@ -269,7 +274,7 @@ class RecoveryConsortium:
             request = httpx2.URL(browser.get(html.unescape(link)).headers["location"]).params
             code = f"{person} {request['nonce']}"
             browser.get(request["redirect_uri"], params={"code": code, "state": request["state"]})
-            page = browser.get("/my-data", follow_redirects=True)
+            page = browser.get("/my-data", params=query, follow_redirects=True)
         assert page.is_success and "sign-out" in page.text, page.text
         return page.text
 
@@ -296,7 +301,9 @@ class RecoveryConsortium:
 
 
 @contextmanager
-def found_consortium(root: Path, *, second_nodes: bool) -> Iterator[RecoveryConsortium]:
+def found_consortium(
+    root: Path, *, second_nodes: bool, kind: type[RecoveryConsortium] = RecoveryConsortium
+) -> Iterator[RecoveryConsortium]:
     """Found a consortium in an empty directory, without starting its nodes."""
     issue_certificates(root, days=(-1, CREDENTIAL_DAYS))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -304,6 +311,6 @@ def found_consortium(root: Path, *, second_nodes: bool) -> Iterator[RecoveryCons
     with (
         json_api(context) as issuer,
         json_api() as service,
-        closing(RecoveryConsortium(root, issuer, service, second_nodes)) as consortium,
+        closing(kind(root, issuer, service, second_nodes)) as consortium,
     ):
         yield consortium

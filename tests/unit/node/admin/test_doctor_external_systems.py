@@ -172,7 +172,7 @@ def test_witness_is_asked_about_this_ledger(folder: Path, status: int, text: str
 @pytest.mark.parametrize(
     ("header", "text"),
     [
-        ("{ledger}/housing", "leads to a node of housing; its certificate expires on"),
+        ("{ledger}/housing", "/city expires on"),
         ("{ledger}/health", "leads to a node of health"),
         ("00/housing", "another ledger"),
         ("", "no running node"),

@@ -1,0 +1,1 @@
+"""A consortium's first year, on node processes with a shifted clock."""
