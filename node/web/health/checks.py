@@ -320,8 +320,8 @@ def _check_tokens(config: Config, now_ms: int) -> Iterator[HealthCheck]:
     for token in expiring[:TOKENS_MAX]:
         subject = LocalizedText("the token %(name)s of %(who)s", name=token.name, who=department)
         remedy = LocalizedText(
-            "Run `%(command)s`, and give the new token to its user. If nobody needs it, use "
-            "`revoke` instead of `rotate`.",
+            "Give its user a new token, or revoke it if nobody needs it. This command prints the "
+            "new one: `%(command)s`",
             command=format_command(config, "token", "rotate", token.name),
         )
         check = check_expiry(
@@ -379,7 +379,9 @@ def check_backup(config: Config, now_ms: int) -> HealthCheck:
     """Check the age of a department's last backup. Blocks on file I/O."""
     last_backup_ms = read_last_backup_ms(config)
     command = format_command(config, "backup", "FILE")
-    remedy = LocalizedText("Run `%(command)s` now, and schedule it.", command=command)
+    remedy = LocalizedText(
+        "Make a backup now, and schedule the next ones: `%(command)s`", command=command
+    )
     if last_backup_ms is None:
         return HealthCheck("backup", "warning", LocalizedText("none has been made yet"), remedy)
     text = LocalizedText("the last one was made on %(day)s", day=format_date(last_backup_ms))
