@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 def read_recovery_key() -> RecoveryKey:
-    """Prompt for the recovery key, or read it from standard input. Raises ConfigInvalid."""
+    """Read the recovery key from standard input, without echoing it. Raises ConfigInvalid."""
     if sys.stdin.isatty():
-        return RecoveryKey.parse(click.prompt("recovery key", err=True))
+        return RecoveryKey.parse(click.prompt("recovery key", hide_input=True, err=True))
     return RecoveryKey.parse(sys.stdin.read())
 
 

@@ -179,7 +179,7 @@ def test_lost_volume_is_restored_from_the_backup(city: City, grant: str) -> None
     housing.machine.run("docker rm --force housing; docker volume rm housing")
 
     with housing.run_in_terminal(housing.adapt("concordat restore")) as terminal:
-        terminal.expect("recovery key:")
+        terminal.expect("recovery key: ")  # earlier input is discarded
         terminal.enter(housing.recovery_key)
         assert "/mnt/backups/housing.ledger-copy  installed" in terminal.finish()
     housing.run("--detach")
