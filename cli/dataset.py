@@ -16,10 +16,16 @@ from cli.client import (
     node_options,
     parse_dataset_name,
 )
-from cli.dataset_add import OFFER_TERMS, dataset_add, print_offer
+from cli.dataset_add import (
+    OFFER_TERMS,
+    dataset_add,
+    fetch_offer,
+    parse_own_dataset_name,
+    print_offer,
+)
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
-from cli.file_options import check_no_password, config_option, file_options
+from cli.file_options import check_no_password, config_option, file_options, get_field
 from cli.output import (
     CommandError,
     ExitCode,
@@ -31,7 +37,7 @@ from cli.output import (
     print_summary,
     print_table,
 )
-from cli.prompts import Prompter
+from cli.prompts import Prompter, confirm_on_terminal
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
 from contracts.calendars import DAY_MS
@@ -48,6 +54,7 @@ from contracts.catalogue import SourceField
             "propose",
             "publish",
             "change",
+            "remove-field",
             "declare",
             "list-malformed",
             "withdraw",
@@ -146,6 +153,10 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
         "Malformed": f"{accepted} numbers accepted" if accepted else None,
         "Change column": value["change_field"],
         "Nested data": ", ".join(description["nested_fields"]),
+        "Removed fields": [
+            f"{each['title']} ({each['name']})" if each["title"] else each["name"]
+            for each in value["removed_fields"]
+        ],
         "Further persons": [
             f"{field} is about {of}" for field, of in value["about"].items() if field != of
         ],
@@ -386,7 +397,7 @@ def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
     """Update one of this department's datasets.
 
     OFFER is a JSON file with the new description. Edit the file that `dataset show --save-offer`
-    writes. Fields can be added and their types corrected, but none can be removed. Existing grants
+    writes. Fields can be added, corrected or left out (see `dataset remove-field`). Existing grants
     remain valid: a consumer that needs a new field must amend its grant. The command prints every
     change; use --dry-run to read them first.
 
@@ -408,6 +419,34 @@ def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
         skip_source_check=skip_source_check,
         change=True,
     )
+
+
+@dataset.command("remove-field")
+@click.argument("name")
+@click.argument("fields", nargs=-1, required=True)
+@write_command
+def dataset_remove_field(writer: Writer, name: str, fields: tuple[str, ...]) -> None:
+    """Remove fields from a table, permanently.
+
+    NAME is one of this department's datasets. No requested, approved or suspended grant may name
+    the FIELDS or filter on them; the error lists those grants. Old receipts and logs keep the
+    titles, and the names cannot be used again. Subject fields and the change column stay.
+
+    \b
+    concordat dataset remove-field permits fax
+    """
+    name = parse_own_dataset_name(writer.client, name)
+    offer = fetch_offer(writer.client, name)
+    published = {field["name"]: field for field in offer["fields"]}
+    for field in fields:
+        get_field(published, field)
+    offer["fields"] = [each for each in offer["fields"] if each["name"] not in fields]
+    if not offer["fields"]:
+        raise CommandError(
+            "no field would remain", f"Run `concordat dataset withdraw {name}` instead."
+        )
+    # Nothing is added, so the source need not be readable.
+    _write_offer(writer, f"/v1/datasets/{name}", offer, skip_source_check=True, change=True)
 
 
 def _write_offer(
@@ -434,7 +473,17 @@ def _write_offer(
                 "--skip-source-check publishes anyway.",
                 exit_code=ExitCode.FINDING if writer.dry_run else ExitCode.COULD_NOT_RUN,
             )
+    if shows_changes and dry_run["allowed"] and not writer.dry_run:
+        _confirm_removal(writer.client, body)
     return writer.post(path, body, change=change, skip_source_check=skip_source_check)
+
+
+def _confirm_removal(client: Client, offer: dict[str, Any]) -> None:
+    """Ask first, because an outdated file lacks the fields that have been added since."""
+    kept = {field["name"] for field in offer["fields"]}
+    published = [field["name"] for field in fetch_offer(client, offer["name"])["fields"]]
+    if removed := [name for name in published if name not in kept]:
+        confirm_on_terminal(f"Remove {', '.join(removed)} permanently?")
 
 
 @dataset.command("list-malformed")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 
 import click
 
-from cli.client import Client, connect, node_options
+from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.file_options import file_options, get_field, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
@@ -53,6 +53,13 @@ OFFER_TERMS = (
 """The entries of an offer that are not part of the dataset's description."""
 
 _PATH = "/v1/datasets"
+
+
+class _AlreadyPublished(Exception):
+    """The catalogue's `entry` has the chosen name. `title` is the file's stem or the table."""
+
+    def __init__(self, entry: dict[str, Any], title: str) -> None:
+        self.entry, self.title = entry, title
 
 
 def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -134,11 +141,15 @@ def dataset_add(
     source to node.toml, with any password in a private file beside it, and publishes the
     description. If it fails or is cancelled, nothing is changed. The data stays where it is.
 
+    Run again for a published dataset, it removes the fields that the source or --field no longer
+    has (see `dataset remove-field`), and keeps whatever no option changes.
+
     \b
     concordat dataset add postgresql://gateway@db/registry --table permits
     concordat dataset add trees.csv --yes --classification public --sharing open
     """
     from cli.database_source import is_sqlite, plan_table  # imports DuckDB
+    from cli.dataset_revision import complete_terms, plan_revision
     from cli.file_source import become_node_owner, choose_name, load_node_config, plan_source
 
     client, prompter = connect(url, token), Prompter(yes)
@@ -148,25 +159,37 @@ def dataset_add(
     settings |= {key: terms[key] for key in ("table", "schema", "allow_row_security") if terms[key]}
 
     def choose_new_name(title: str) -> str:
-        chosen, department = choose_name(title, name, prompter), config.node.department
-        if any(each["name"] == chosen for each in client.pages(_PATH, publisher=department)):
-            raise CommandError(
-                f"{department}/{chosen} is already published",
-                "Choose another name with --name, or use `concordat dataset change`. If this node "
-                "lacks its source, add that to node.toml; see docs/reference/sources.md.",
-            )
+        chosen = choose_name(title, name, prompter)
+        for entry in client.pages(_PATH, publisher=config.node.department):
+            if entry["name"] == chosen:
+                raise _AlreadyPublished(entry, title)
         return chosen
 
+    published = None
     with output.previewing(), ExitStack() as stack:
-        if isinstance(source, str) or "table" in settings or is_sqlite(source):
-            plan = stack.enter_context(
-                plan_table(source, config, settings, prompter, password_file, choose_new_name)
-            )
-        else:
-            settings["dataset"] = choose_new_name(source.stem)
-            plan = plan_source(source, config, settings, prompter)
+        is_table = isinstance(source, str) or "table" in settings or is_sqlite(source)
+        try:
+            if isinstance(source, str) or is_table:
+                plan = stack.enter_context(
+                    plan_table(source, config, settings, prompter, password_file, choose_new_name)
+                )
+            else:
+                settings["dataset"] = choose_new_name(source.stem)
+                plan = plan_source(source, config, settings, prompter)
+        except _AlreadyPublished as found:
+            published = fetch_offer(client, found.entry["name"])
+            removed = [field["name"] for field in found.entry["removed_fields"]]
+            settings |= {"table": found.title} if is_table else {}
+            plan = stack.enter_context(plan_revision(source, config, settings, published, removed))
+            terms = complete_terms(terms, plan, published)
         offer, answered = _complete_offer(client, plan, terms, prompter)
-    publish_offer(client, plan, offer, prompter, output, answered=answered)
+    if published is not None and not list_dataset_rows(Language("en"), offer, published):
+        raise CommandError(
+            f"{config.node.department}/{plan.name} is already published, and nothing has changed",
+            "To add a column, list all fields with --field, or use `concordat dataset change`.",
+        )
+    is_change = published is not None
+    publish_offer(client, plan, offer, prompter, output, is_change=is_change, answered=answered)
 
 
 def publish_offer(
@@ -194,7 +217,8 @@ def publish_offer(
         print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
-    for advice in _publish(client, plan, write, prompter if is_change else None, answered):
+    may_override = is_change and offer.get("service") is not None
+    for advice in _publish(client, plan, write, prompter if may_override else None, answered):
         error_console.print(f"warning: {advice}", markup=False)
     output.result(
         {"dataset": full_name, "config": config.file, "offer": offer},
@@ -203,14 +227,29 @@ def publish_offer(
     output.note(f"next: consumers request access; see `concordat grant request {full_name} --help`")
 
 
+def parse_own_dataset_name(client: Client, text: str) -> str:
+    """Return the short name of NAME or DEPARTMENT/NAME. Raises CommandError if it is another's."""
+    department = client.get("/v1/status")["department"]
+    publisher, name = parse_dataset_name(text if "/" in text else f"{department}/{text}")
+    if publisher != department:
+        raise CommandError(
+            f"{text} is not published by {department}",
+            f"Ask a steward of {publisher} to run this command.",
+        )
+    return name
+
+
+def fetch_offer(client: Client, name: str) -> dict[str, Any]:
+    """Return one of this department's datasets as a body of `PUT /v1/datasets/{name}`."""
+    path = f"{_PATH}/{client.get('/v1/status')['department']}/{name}"
+    entry = client.get(path)
+    return {key: entry[key] for key in OFFER_TERMS} | dict(client.get(f"{path}/description"))
+
+
 def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> None:
     """Print the terms of this department's new dataset, or what a valid offer changes."""
     name = f"{client.get('/v1/status')['department']}/{offer['name']}"
-    published = None
-    if is_change:
-        entry = client.get(f"{_PATH}/{name}")
-        description = client.get(f"{_PATH}/{name}/description")
-        published = {key: entry[key] for key in OFFER_TERMS} | description
+    published = fetch_offer(client, offer["name"]) if is_change else None
     rows = list_dataset_rows(Language("en"), offer, published)
     print_summary(
         f"dataset {name}" if rows else f"dataset {name}: no changes", summarize_rows(rows)
@@ -315,14 +354,15 @@ def _check_offer(write: Callable[..., Any]) -> list[str]:
     """Return the warnings of a dry run. Raises CommandError if the ledger would refuse it."""
     result = write(dry_run=True)
     if not result["allowed"]:
-        raise _not_published([f"{result['code']}: {result['detail']}"])
+        remedy = result["remedy"] if result["code"] == "field-in-use" else ""
+        raise _not_published([f"{result['code']}: {result['detail']}"], remedy)
     return list(result["warnings"])
 
 
-def _not_published(reasons: Sequence[str]) -> CommandError:
+def _not_published(reasons: Sequence[str], remedy: str = "") -> CommandError:
     return CommandError(
         "nothing was published:" + "".join(f"\n  {reason}" for reason in reasons),
-        "Correct the source or your answers, and run the command again.",
+        remedy or "Correct the source or your answers, and run the command again.",
     )
 
 

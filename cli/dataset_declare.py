@@ -4,8 +4,7 @@ from typing import Any
 
 import click
 
-from cli.client import parse_dataset_name
-from cli.dataset_add import OFFER_TERMS, print_offer
+from cli.dataset_add import OFFER_TERMS, fetch_offer, parse_own_dataset_name, print_offer
 from cli.output import CommandError
 from cli.write_options import Writer, write_command
 
@@ -50,20 +49,13 @@ def dataset_declare(writer: Writer, service: str, patterns: tuple[str, ...], **n
             "there is nothing to declare",
             "Pass --slashes, --parameter, --header or --request-type.",
         )
-    department = writer.client.get("/v1/status")["department"]
-    publisher, name = parse_dataset_name(service if "/" in service else f"{department}/{service}")
-    if publisher != department:
-        raise CommandError(
-            f"{service} is not published by {department}",
-            f"Ask a steward of {publisher} to run this command.",
-        )
-    current = writer.client.get(f"/v1/datasets/{publisher}/{name}")
-    if current["service"] is None:
+    name = parse_own_dataset_name(writer.client, service)
+    offer = fetch_offer(writer.client, name)
+    if offer["service"] is None:
         raise CommandError(f"{service} is a table", "Use `concordat dataset change`.")
-    published = writer.client.get(f"/v1/datasets/{publisher}/{name}/description")
+    published = {key: value for key, value in offer.items() if key not in OFFER_TERMS}
     with writer.output.previewing():
-        description = service_source.add_declaration(published, patterns, names)
-    offer = {key: current[key] for key in OFFER_TERMS} | description
+        offer |= service_source.add_declaration(published, patterns, names)
     if writer.output.is_table:
         print_offer(writer.client, offer, is_change=True)
     writer.post(f"/v1/datasets/{name}", offer, change=True)

@@ -27,6 +27,9 @@ from ledger.types import Hash, Identifier, Natural
 FIELDS_MAX = 256
 """Maximum number of fields in a table, and in a grant."""
 
+REMOVED_FIELDS_MAX = 256
+"""Maximum number of fields that can be removed from a table. Further removals are refused."""
+
 FIELD_TITLE_LENGTH_MAX = 200
 """Maximum length of a field's title, in characters."""
 
@@ -208,6 +211,19 @@ class DatasetWithdraw(Format, frozen=True):
     reason: Annotated[str, Meta(min_length=1, max_length=500)]
 
 
+class RemovedField(Format, frozen=True):
+    """A field that a table no longer has. Its name is never used again.
+
+    Attributes:
+        about: Its subject field, or None for the primary subject.
+        document: SHA-256 of the last description that had it, which gives its title.
+    """
+
+    name: FieldName
+    about: FieldName | None
+    document: Hash
+
+
 class Dataset(Format, frozen=True):
     """A dataset as stored in the state.
 
@@ -229,6 +245,9 @@ class Dataset(Format, frozen=True):
         translations: Of the title. Copied from the description.
         nested_since: Each of the description's `nested_fields`, with the height at which it was
             declared as such, or 0 if it has been nested since it was first published.
+        in_use: Each field of a table that a requested, approved or suspended grant names or filters
+            on, with the number of such grants, sorted. These fields cannot be removed.
+        removed: The fields that have been removed, oldest first.
     """
 
     publisher: Identifier
@@ -249,6 +268,20 @@ class Dataset(Format, frozen=True):
     earlier_retentions: tuple[tuple[Natural, Natural], ...] = ()
     translations: Translations = ()
     nested_since: tuple[tuple[FieldName, Natural], ...] = ()
+    in_use: tuple[tuple[FieldName, Natural], ...] = ()
+    removed: Annotated[tuple[RemovedField, ...], Meta(max_length=REMOVED_FIELDS_MAX)] = ()
+
+    @property
+    def removed_names(self) -> tuple[str, ...]:
+        """The names of the removed fields."""
+        return tuple(field.name for field in self.removed)
+
+    @property
+    def permanent_fields(self) -> tuple[str, ...]:
+        """The fields that can never be removed: subject fields, change column and operations."""
+        if self.service is not None:
+            return tuple(name for name, _ in self.fields)
+        return tuple(filter(None, (*self.subject_fields, self.change_field)))
 
     @property
     def nested_fields(self) -> tuple[str, ...]:

@@ -3,7 +3,8 @@
 `dataset.publish` and `dataset.change` attach a `Description` document.
 `dataset.withdraw` is permanent. A change may add fields, correct their types and edit descriptions,
 but may not remove anything that grants rely on, nor alter what a row filter or a subject tag means.
-`contracts.service_rules` has the rules for services.
+A table's field can be removed once no grant uses it, and its name then stays reserved (decision
+record 0071). `contracts.service_rules` has the rules for services.
 
 A dataset derived from other departments' data lists the grants under which the publisher obtained
 that data. These origin grants must allow onward sharing, and the derived data is shared only while
@@ -13,7 +14,7 @@ The publisher can add co-approvers but not remove them. That takes a proposal, w
 or the consortium decides (`contracts.governance`).
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from hashlib import sha256
 
 import msgspec
@@ -25,11 +26,13 @@ from contracts.catalogue import (
     DERIVATIONS_MAX,
     FIELDS_MAX,
     PERSONAL_CLASSIFICATIONS,
+    REMOVED_FIELDS_MAX,
     Dataset,
     DatasetOffer,
     DatasetVersion,
     DatasetWithdraw,
     Description,
+    RemovedField,
     get_dataset,
     parse_description,
 )
@@ -40,6 +43,7 @@ from contracts.resident_number import get_resident_number, mark_in_use
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
 from contracts.state import Context, dataset_key, dataset_versions_list
+from contracts.text_formatting import format_count
 from ledger.codec import check_rules_version, encode
 from ledger.errors import Malformed
 
@@ -53,10 +57,10 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     """Publish a new dataset."""
     if get_dataset(context.state, context.department, body.name) is not None:
         return Refusal("dataset-exists", f"{context.department}/{body.name}")
-    description = _validate_description(context, body)
+    description = _read_description(context)
     if isinstance(description, Refusal):
         return description
-    refusal = _check_co_approvers(context, body)
+    refusal = _check_description(context, body, description) or _check_co_approvers(context, body)
     if refusal is not None:
         return refusal
     derivations = _validate_origins(context, body)
@@ -73,16 +77,24 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         return Refusal("unknown-dataset", f"{context.department}/{body.name}")
     if current.status == "withdrawn":
         return Refusal("dataset-withdrawn", f"{context.department}/{body.name}")
-    description = _validate_description(context, body)
+    description = _read_description(context)
     if isinstance(description, Refusal):
         return description
     types = {field.name: field.type for field in description.fields}
     removed = [name for name, _ in current.fields if name not in types]
-    if removed or current.subject_field != description.subject_field:
-        detail = f"fields {', '.join(removed)}" if removed else "the subject field"
-        return Refusal("incompatible-change", detail)
-    about = {name: subject for name, subject in description.about if name in dict(current.fields)}
-    if about != dict(current.about):
+    refusal = (
+        _check_not_permanent(current, removed)
+        or _check_description(context, body, description)
+        or _check_removal(current, removed)
+        or _check_names_are_new(current, types)
+    )
+    if refusal is not None:
+        return refusal
+    if current.subject_field != description.subject_field:
+        return Refusal("incompatible-change", "the subject field")
+    old_about, new_about = dict(current.about), dict(description.about)
+    kept = [name for name, _ in current.fields if name in types]
+    if any(old_about.get(name) != new_about.get(name) for name in kept):
         return Refusal("incompatible-change", "whom an existing field is about")
     problem = (
         find_incompatible_service(current, description.service)
@@ -107,6 +119,11 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         version=current.version + 1,
         derivations=current.derivations,
         pinned=current.pinned,
+        in_use=current.in_use,
+        removed=(
+            *current.removed,
+            *(RemovedField(name, old_about.get(name), current.document) for name in removed),
+        ),
         earlier_retentions=list_earlier_retentions(context, current, body.retention_ms),
     )
     return None
@@ -146,6 +163,34 @@ def remove_co_approver(
     return None
 
 
+def _check_not_permanent(current: Dataset, removed: Sequence[str]) -> Refusal | None:
+    for name in removed:
+        if name in current.permanent_fields:
+            role = "the change column" if name == current.change_field else "a subject field"
+            role = role if current.service is None else "an operation"
+            return Refusal("incompatible-change", f"{name} is {role}, so it cannot be removed")
+    return None
+
+
+def _check_removal(current: Dataset, removed: Sequence[str]) -> Refusal | None:
+    used = [
+        f"{name} is part of {format_count(grants, 'grant')}"
+        for name, grants in current.in_use
+        if name in removed
+    ]
+    if used:
+        return Refusal("field-in-use", ", ".join(used))
+    if len(current.removed) + len(removed) > REMOVED_FIELDS_MAX:
+        detail = f"at most {REMOVED_FIELDS_MAX} fields can ever be removed from a dataset"
+        return Refusal("incompatible-change", detail)
+    return None
+
+
+def _check_names_are_new(current: Dataset, names: Collection[str]) -> Refusal | None:
+    reused = [name for name in current.removed_names if name in names]
+    return Refusal("field-removed", ", ".join(reused)) if reused else None
+
+
 def _find_changed_kind(current: Dataset, description: Description) -> str | None:
     """Describe why people would get other tags, which would hide accesses, or return None."""
     for name, kind in current.subject_kinds:
@@ -183,13 +228,18 @@ def _check_co_approvers_kept(
     return None
 
 
-def _validate_description(context: Context, body: DatasetOffer) -> Description | Refusal:
+def _read_description(context: Context) -> Description | Refusal:
     if context.document is None:
         return Refusal("invalid-dataset", "the description document is missing")
     try:
-        description = check_rules_version(parse_description(context.document), context.rules)
+        return check_rules_version(parse_description(context.document), context.rules)
     except Malformed as error:
         return Refusal("invalid-dataset", str(error))
+
+
+def _check_description(
+    context: Context, body: DatasetOffer, description: Description
+) -> Refusal | None:
     if body.name == ACCESS_LOG_DATASET and not _is_built_in_access_log(body, description):
         return Refusal("invalid-dataset", RESERVED_NAME_MESSAGE)
     names = [field.name for field in description.fields]
@@ -219,7 +269,7 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
             f"the retention must be at least {minimum_ms / DAY_MS:g} days ({minimum_ms} ms), so "
             "that every access appears in a recounted usage index",
         )
-    return description
+    return None
 
 
 def _has_resident_field(description: Description) -> bool:
@@ -336,6 +386,8 @@ def _put_dataset(
     version: int,
     derivations: int,
     pinned: tuple[tuple[str, int], ...] = (),
+    in_use: tuple[tuple[str, int], ...] = (),
+    removed: tuple[RemovedField, ...] = (),
     earlier_retentions: tuple[tuple[int, int], ...] = (),
 ) -> None:
     assert context.document is not None
@@ -358,6 +410,8 @@ def _put_dataset(
         service=description.service,
         earlier_retentions=earlier_retentions,
         nested_since=_list_nested_since(context, body.name, description),
+        in_use=in_use,
+        removed=removed,
     )
     # Nodes publish the access log by themselves, which must not prevent a correction.
     if _has_resident_field(description) and not value.is_access_log:

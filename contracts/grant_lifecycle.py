@@ -70,33 +70,36 @@ def update_grant(context: Context, grant: Grant) -> None:
     head = context.state.append_embedded(
         grant_events_list(grant.grant_id), grant.events, context.record_id
     )
-    _count_pinned_fields(context, grant)
+    _count_fields(context, grant)
     index_grant(context, grant)
     put_grant(context, msgspec.structs.replace(grant, events=head))
 
 
-def _count_pinned_fields(context: Context, grant: Grant) -> None:
-    """Update `Dataset.pinned` for a grant that is about to be stored."""
+def _count_fields(context: Context, grant: Grant) -> None:
+    """Update `Dataset.pinned` and `Dataset.in_use` for a grant that is about to be stored."""
     provider, name = grant.request.provider, grant.request.dataset
     dataset = get_dataset(context.state, provider, name)
     assert dataset is not None, "datasets are never deleted"
-    before = _pinned_fields(get_grant(context.state, grant.grant_id), dataset)
-    after = _pinned_fields(grant, dataset)
-    if before == after:
-        return
-    counts = Counter(dict(dataset.pinned)) + Counter(after) - Counter(before)
-    updated = msgspec.structs.replace(dataset, pinned=tuple(sorted(counts.items())))
-    context.state.put(dataset_key(provider, name), encode(updated))
+    stored = get_grant(context.state, grant.grant_id)
+    pinned, in_use = Counter(dict(dataset.pinned)), Counter(dict(dataset.in_use))
+    for version, step in ((stored, -1), (grant, 1)):
+        if version is None:
+            continue
+        if dataset.service is not None:
+            pinned.update(dict.fromkeys(version.fields_in_use, step))
+        else:
+            filtered = [each.field for terms in version.open_terms for each in terms.row_filter]
+            pinned.update(dict.fromkeys(filtered, step))
+            in_use.update(dict.fromkeys(version.fields_in_use, step))
+    updated = msgspec.structs.replace(
+        dataset, pinned=_list_counts(pinned), in_use=_list_counts(in_use)
+    )
+    if updated != dataset:
+        context.state.put(dataset_key(provider, name), encode(updated))
 
 
-def _pinned_fields(grant: Grant | None, dataset: Dataset) -> set[str]:
-    """Return the operations or row filter fields that a grant has now, or may have later."""
-    if grant is None or grant.status not in ("requested", "approved", "suspended"):
-        return set()
-    versions = (grant.request, grant.latest_request, grant.pending and grant.pending.allowed)
-    if dataset.service is not None:
-        return {name for terms in versions if terms for name in terms.fields}
-    return {condition.field for terms in versions if terms for condition in terms.row_filter}
+def _list_counts(counts: Counter[str]) -> tuple[tuple[str, int], ...]:
+    return tuple(sorted((name, count) for name, count in counts.items() if count))
 
 
 def request(context: Context, body: GrantRequest) -> Refusal | None:
@@ -344,13 +347,26 @@ def _intersect_approvals(
 
 
 def refuse(context: Context, body: GrantReply) -> Refusal | None:
-    """Refuse the pending version as an approver. The current version is unaffected."""
+    """Refuse the pending version as an approver. The current version is unaffected.
+
+    The provider can also refuse an emergency that it has not confirmed. Otherwise only the consumer
+    could close it, and its fields could not be removed.
+    """
+    grant = get_grant(context.state, body.grant_id)
+    if grant is not None and _may_refuse_emergency(context, grant, body.version):
+        set_status(context, grant, "refused", body.reason)
+        return None
     any_stage: tuple[Stage, ...] = ("received", "in-review", "information-asked")
     result = _get_pending_for_approver(context, body.grant_id, body.version, any_stage)
     if isinstance(result, Refusal):
         return result
     _discard_pending(context, result[0], "refused", body.reason)
     return None
+
+
+def _may_refuse_emergency(context: Context, grant: Grant, version: int) -> bool:
+    is_unconfirmed = grant.emergency is not None and grant.status == "requested"
+    return is_unconfirmed and (context.department, version) == (grant.request.provider, 1)
 
 
 def retract(context: Context, body: GrantReply) -> Refusal | None:
@@ -631,7 +647,8 @@ def _validate_request(
         return Refusal("invalid-applications", ", ".join(body.applications))
     unknown = sorted(set(body.fields) - {name for name, _ in dataset.fields})
     if unknown:
-        return Refusal("unknown-field", f"{dataset_name} has no {', '.join(unknown)}")
+        verb = "no longer has" if set(unknown).issubset(dataset.removed_names) else "has no"
+        return Refusal("unknown-field", f"{dataset_name} {verb} {', '.join(unknown)}")
     problem = find_row_filter_error(body.row_filter, dataset)
     if problem is not None:
         return Refusal("invalid-row-filter", problem)

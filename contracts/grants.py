@@ -126,7 +126,7 @@ class CombinedTerms(Format, frozen=True):
 
     Attributes:
         fields: Those that any version allowed, or revealed through a condition that is not in
-            `row_filter`. Sorted. All are still fields of the dataset.
+            `row_filter`. Sorted. The dataset may have removed some of them since.
         row_filter: The conditions that all versions have.
         description: Empty unless all versions have the same.
         legal_reference: Empty unless all versions have the same.
@@ -535,6 +535,18 @@ class Grant(Format, frozen=True):
         return self.request if amendment is None else amendment
 
     @property
+    def open_terms(self) -> tuple[GrantRequest, ...]:
+        """The terms that apply now or may apply later. An expired grant can still be renewed."""
+        if self.status not in ("requested", "approved", "suspended"):
+            return ()
+        return self.request, self.latest_request, self.allowed_terms
+
+    @property
+    def fields_in_use(self) -> tuple[str, ...]:
+        """The fields that `open_terms` name or filter on, sorted."""
+        return tuple(sorted({name for terms in self.open_terms for name in terms.revealed_fields}))
+
+    @property
     def exchanges(self) -> int:
         """The number of exchanges so far, over all versions."""
         return self.total.exchanges
@@ -669,6 +681,13 @@ def find_excess(request: GrantRequest, part: PartialApproval) -> str | None:
     return f"{', '.join(wider)}: wider than requested" if wider else None
 
 
+def is_whole_request(request: GrantRequest, part: PartialApproval) -> bool:
+    """Return True if a partial approval only repeats the request's terms."""
+    others = [name for name in PartialApproval.__struct_fields__ if name != "row_filter"]
+    has_same_terms = all(getattr(part, name) == getattr(request, name) for name in others)
+    return has_same_terms and set(part.row_filter) <= set(request.row_filter)
+
+
 def is_narrowing(current: GrantRequest, amendment: GrantRequest) -> bool:
     """Return True if no term of an amendment is wider than that of the current version."""
     terms = {name: getattr(amendment, name) for name in PartialApproval.__struct_fields__}
@@ -794,10 +813,15 @@ def derive_coverage(dataset: Dataset, fields: Iterable[str]) -> Coverage | None:
 
 
 def list_local_fields(dataset: Dataset) -> list[str]:
-    """Return the local subject fields and the fields that are about their subjects, sorted."""
+    """Return the local subject fields and the fields that are about their subjects, sorted.
+
+    Removed fields are included, because a grant's coverage spans its earlier versions.
+    """
     local = [name for name, kind in dataset.subject_kinds if kind == "local"]
-    about = dict(dataset.about)
-    names = [name for name, _ in dataset.fields if about.get(name, dataset.subject_field) in local]
+    about: dict[str, str | None] = {name: None for name, _ in dataset.fields}
+    about.update(dataset.about)
+    about.update((field.name, field.about) for field in dataset.removed)
+    names = [name for name, subject in about.items() if (subject or dataset.subject_field) in local]
     return sorted({*local, *names})
 
 

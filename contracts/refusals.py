@@ -214,6 +214,15 @@ REFUSALS: dict[str, ErrorCode] = {
         "The change would remove or alter something that grants or access logs rely on.",
         "Leave that part as it is, or withdraw the dataset and publish another one.",
     ),
+    "field-in-use": InvalidRequest(
+        "A field cannot be removed while a grant names it or filters on it, even an expired one.",
+        "Ask each consumer to amend or withdraw its grant. Or refuse the pending requests, and "
+        "revoke the other grants. Then repeat the change.",
+    ),
+    "field-removed": InvalidRequest(
+        "The name belongs to a removed field. Old receipts refer to it, so it is never used again.",
+        "Give the field another name, and map that to the column with `columns` in node.toml.",
+    ),
     "onward-not-allowed": Denied(
         "The grant under which the data was received does not allow onward sharing.",
         "Ask its provider for a version of the grant that does.",

@@ -302,6 +302,8 @@ DATASET = fields(
     earlier_retentions=ignored,
     translations=TRANSLATIONS,
     nested_since=ignored,
+    in_use=ignored,
+    removed=ignored,
 )
 KEY_STATE = fields(
     department=NAME,

@@ -124,6 +124,7 @@ class Dataset(TypedDict):
 
     Attributes:
         translations: The title by language tag.
+        removed_fields: The `name` and `title` of each field that it no longer has.
         service: The protocol and operations of a service, or None for a table.
     """
 
@@ -132,6 +133,7 @@ class Dataset(TypedDict):
     title: str
     translations: dict[str, str]
     fields: list[dict[str, str]]
+    removed_fields: list[dict[str, str]]
     subject_field: str | None
     about: dict[str, str]
     subject_kinds: dict[str, str]

@@ -94,8 +94,21 @@ def list_dataset_rows(
 
     if published is None:
         return compare(_, describe(offer), {})
-    # The node keeps the nested fields that a new version omits.
+    kept = {field["name"] for field in offer["fields"]}
+    removed = {
+        field["name"]: f"{field['title']} ({field['name']})"
+        if field.get("title")
+        else field["name"]
+        for field in published["fields"]
+        if field["name"] not in kept
+    }
+    # The node keeps the nested fields that a new version omits, unless it removes them.
     nested_fields = {*offer.get("nested_fields", ()), *published.get("nested_fields", ())}
-    offer = {**offer, "nested_fields": sorted(nested_fields)}
+    offer = {**offer, "nested_fields": sorted(nested_fields.difference(removed))}
     rows = compare(_, describe(offer), {_("Until now"): describe(published)})
-    return [row for row in rows if row.changes]
+    rows = [row for row in rows if row.changes]
+    if removed:
+        rows.insert(
+            0, Row(_("Removed permanently"), _(", ").join(removed.values()), is_warning=True)
+        )
+    return rows

@@ -390,6 +390,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.policies:Policy",
         "contracts.policy_pauses:PolicyPause",
         "contracts.application_grants:GrantEntry",
+        "contracts.catalogue:RemovedField",
         "contracts.catalogue:DatasetVersion",
         "contracts.issuers:Portal RegisteredIssuer Registration",
         "contracts.resident_number:ResidentNumberState",

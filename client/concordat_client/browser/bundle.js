@@ -17,7 +17,8 @@ const REPORTED_ID_SUFFIX = "reported";
 const ACKNOWLEDGEMENT = fields("tag exchange_id receipt_record request response outcome_record");
 const DATASET = fields(
   "publisher offer title fields subject_field document version status changed_height derivations " +
-    "about subject_kinds change_field pinned service earlier_retentions translations nested_since",
+    "about subject_kinds change_field pinned service earlier_retentions translations nested_since " +
+    "in_use removed",
   { offer: fields("name classification sharing authoritative co_approvers derived_from delivery retention_ms") },
 );
 const KEY_STATE = fields("department holder since_height revoked_height host");

@@ -49,7 +49,10 @@ def check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list[
 
 
 def _iter_source_problems(
-    sources: SourceRegistry, published: Mapping[str, tuple[SourceField, ...]]
+    sources: SourceRegistry,
+    published: Mapping[str, tuple[SourceField, ...]],
+    *,
+    has_ledger: bool = True,
 ) -> Iterator[HealthCheck]:
     """Check the sources in parallel, and yield a check for each error, timeout or missing index."""
     pending = iter(list(sources))
@@ -59,15 +62,16 @@ def _iter_source_problems(
         for name, source in pending:
             checks: list[HealthCheck] = []
             with catch_as_failed_check("sources", checks):
+                fields = published.get(name, ())
                 errors = find_source_errors(
-                    name, source, published.get(name, ()), identify_rows=True
+                    name, source, fields, identify_rows=True, is_draft=has_ledger and not fields
                 )
                 checks += [failed_check("sources", error) for error in errors]
                 if isinstance(source, ServiceSource):
                     checks += _check_service(source)
                 elif not errors:
-                    checks += _check_indexes(name, source, published.get(name, ()))
-                    checks += _check_untested_fields(name, source, published.get(name, ()))
+                    checks += _check_indexes(name, source, fields)
+                    checks += _check_untested_fields(name, source, fields)
             results[name] = checks
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
@@ -135,15 +139,17 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
     def read(view: View) -> Mapping[str, tuple[SourceField, ...]]:
         return {name: published_fields(view, config.node.department, name) for name in names}
 
+    has_ledger = not is_hosted(node_config)
     try:
         published, skip_reason = read_stored_state(node_config, read) or {}, "not published yet"
     except NodeError:
         published, skip_reason = {}, "only connected, because the local ledger cannot be read"
+        has_ledger = False
     if is_hosted(node_config):
         skip_reason = (
             "only connected; run `concordat-node doctor` for the host, which has the ledger"
         )
-    problems = list(_iter_source_problems(sources, published))
+    problems = list(_iter_source_problems(sources, published, has_ledger=has_ledger))
     sources.close()
     if not is_healthy(problems):
         return problems

@@ -6,6 +6,8 @@ does not exit, because consensus needs its vote. It also counts malformed reside
 """
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 import structlog
@@ -16,7 +18,7 @@ from contracts.resident_number import get_patterns
 from contracts.state import View
 from node.alarms import Alarm
 from node.errors import ConfigInvalid, NodeError
-from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.base import ColumnNotFound, Source, SourceDataError, SourceUnavailable
 from node.gateway.sources.number_columns import (
     count_cells,
     find_column_refusal,
@@ -62,7 +64,12 @@ def published_fields(view: View, publisher: str, name: str) -> tuple[SourceField
 
 
 def find_source_errors(
-    dataset: str, source: Source, fields: tuple[SourceField, ...], *, identify_rows: bool = False
+    dataset: str,
+    source: Source,
+    fields: tuple[SourceField, ...],
+    *,
+    identify_rows: bool = False,
+    is_draft: bool = False,
 ) -> list[NodeError]:
     """Return the reasons why a source cannot serve its dataset, if any. Performs blocking I/O.
 
@@ -70,10 +77,13 @@ def find_source_errors(
         fields: The published fields. If empty, only the connection is checked.
         identify_rows: See `Source.sample`. Alarms do not identify rows, because they end up in logs
             and emails.
+        is_draft: Whether the dataset is known to be unpublished. Only then must every column in
+            the setting `columns` exist: later, it may name those of removed fields.
     """
     is_accessible = False
     try:
-        source.check_access()
+        with nullcontext() if is_draft else suppress(ColumnNotFound):
+            source.check_access()
         is_accessible = True
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
@@ -84,13 +94,28 @@ def find_source_errors(
     fields_by_reason: dict[str, list[str]] = {}
     for name, mismatch in mismatches.items():
         fields_by_reason.setdefault(mismatch.message, []).append(name)
+    missing = [
+        each for each in fields if each.name in mismatches and mismatches[each.name].is_missing
+    ]
+    missing_names = [field.name for field in missing]
     return [
         ConfigInvalid(
             f"{dataset} cannot serve the field {', '.join(field_names)}: {reason}",
-            remedy=_SCHEMA_REMEDY,
+            remedy=_advise_on_missing(dataset, missing)
+            if field_names[0] in missing_names
+            else _SCHEMA_REMEDY,
         )
         for reason, field_names in fields_by_reason.items()
     ]
+
+
+def _advise_on_missing(dataset: str, fields: Sequence[SourceField]) -> str:
+    """Name all missing fields in one command, because a change must leave the source readable."""
+    remedy = "Restore the column, or correct the source's `columns` setting."
+    if any(field.is_subject or field.is_change_field for field in fields):
+        return f"{remedy} Subject fields and the change column cannot be removed."
+    command = f"concordat dataset remove-field {dataset} {' '.join(each.name for each in fields)}"
+    return f"{remedy} If it is gone for good, a steward runs `{command}`."
 
 
 def _find_number_error(

@@ -78,18 +78,21 @@ class _Candidate(NamedTuple):
     needs_mapping: bool
 
 
-def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> DatasetDraft:
+def infer_draft(
+    source: Source, dataset: str, columns: Mapping[str, str], removed: Collection[str] = ()
+) -> DatasetDraft:
     """Draft a dataset description from a source. This call blocks.
 
     Args:
         columns: The configured column names, by field name.
+        removed: The names of the dataset's removed fields, whose columns are left out.
 
     Raises:
         SourceUnavailable: The source is down or timed out.
         SourceDataError: The source does not match its configuration.
     """
     deadline_s = time.monotonic() + SAMPLING_BUDGET_S
-    candidates, left_out = _name_columns(source.describe(), columns)
+    candidates, left_out = _name_columns(source.describe(), columns, removed)
     sampled_types = ("integer",) if isinstance(source, FileSource) else ("integer", None)
     undeclared = [each for each in candidates if not each.column.is_declared]
     cells = _read_cells(source, [c.key for c in undeclared if c.column.type in sampled_types])
@@ -198,10 +201,12 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
 
 
 def _name_columns(
-    described: Sequence[Column], columns: Mapping[str, str]
+    described: Sequence[Column], columns: Mapping[str, str], removed: Collection[str] = ()
 ) -> tuple[list[_Candidate], list[str]]:
     """Give each column a field name. Also return those that cannot have one, with the reason."""
-    identity_first = sorted(columns.items(), key=lambda pair: pair[0] != pair[1])
+    identity_first = sorted(
+        columns.items(), key=lambda pair: (pair[0] not in removed, pair[0] != pair[1])
+    )
     configured = {column: field for field, column in identity_first}
     name_counts = Counter(column.name for column in described)
     folded_counts = Counter(column.name.casefold() for column in described)
@@ -228,7 +233,13 @@ def _name_columns(
             )
             key = name if is_found else column.name
             candidates.append(_Candidate(column, name, key, needs_mapping=not is_found))
-    return candidates, left_out
+    left_out += [
+        f"{each.column.name}: the field {each.name} was removed; to publish the column again, give "
+        "it another name in `columns`"
+        for each in candidates
+        if each.name in removed
+    ]
+    return [each for each in candidates if each.name not in removed], left_out
 
 
 def _draft_type(

@@ -128,10 +128,12 @@ class FieldMismatch:
 
     Attributes:
         is_ambiguous: A value fits the field's type, but its notation has to be configured.
+        is_missing: The source does not have the field's column.
     """
 
     message: str
     is_ambiguous: bool = False
+    is_missing: bool = False
 
 
 class SourceDataError(Exception):
@@ -166,6 +168,10 @@ class TableNotFound(SourceDataError):
     def __init__(self, text: str, tables: Sequence[str] = ()) -> None:
         super().__init__(text)
         self.tables = tables
+
+
+class ColumnNotFound(SourceDataError):
+    """The source lacks a field's column."""
 
 
 class AmbiguousSourceData(SourceDataError):
@@ -323,6 +329,7 @@ class Source(ABC):
         """Check that the source can be opened, without comparing it with the dataset's description.
 
         Raises:
+            ColumnNotFound: It can be opened, but lacks a column that the setting `columns` names.
             SourceUnavailable: The source is down or timed out.
             SourceDataError: The source does not match its configuration.
         """
@@ -466,7 +473,11 @@ class Source(ABC):
                 return FieldMismatch(str(error))
             except SourceDataError as error:
                 message = f"{error}: {error.row}" if identify_rows and error.row else str(error)
-                return FieldMismatch(message, is_ambiguous=isinstance(error, AmbiguousSourceData))
+                return FieldMismatch(
+                    message,
+                    is_ambiguous=isinstance(error, AmbiguousSourceData),
+                    is_missing=isinstance(error, ColumnNotFound),
+                )
             return None
 
         if try_read(fields) is None:
@@ -711,7 +722,7 @@ def find_column(name: str, available: Sequence[str], *, source: str) -> str:
     similar = find_similar_names(name, available)
     if len(similar) == 1:
         return similar[0]
-    raise not_found_error(source, "column", name, available)
+    raise ColumnNotFound(str(not_found_error(source, "column", name, available)))
 
 
 def get_codec(encoding: str) -> str:

@@ -33,6 +33,7 @@ from node.gateway.sources.base import (
     PROBE_TIMEOUT_S,
     SCAN_TIMEOUT_S,
     Column,
+    ColumnNotFound,
     ColumnScan,
     FieldMismatch,
     Notations,
@@ -239,9 +240,9 @@ class FileSource(Source):
     def check_access(self) -> None:
         """Check that the file has a header and the configured columns."""
         with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
+            connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
             for column in self._columns.values():
                 self._find_column(file.table, column)
-            connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
 
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
         """Wait until the file is loaded, which may take longer than a sample, and then read one."""
@@ -322,7 +323,7 @@ class FileSource(Source):
         remedy = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
         if self._kind == "csv":
             remedy += csv_files.advise_delimiter(table.names, self._delimiter)
-        raise SourceDataError(f"{self.name}: there is no column {column}{remedy}")
+        raise ColumnNotFound(f"{self.name}: there is no column {column}{remedy}")
 
     def _describe_position(self, number: object) -> str:
         if self._kind == "csv":

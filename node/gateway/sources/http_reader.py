@@ -27,6 +27,7 @@ from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
 from node.gateway.sources.base import (
+    ColumnNotFound,
     Notations,
     SourceDataError,
     SourceUnavailable,
@@ -255,7 +256,7 @@ class HttpReader:
             ) from None
         except KeyError:
             if name not in self.settings.optional:
-                raise SourceDataError(
+                raise ColumnNotFound(
                     f"{self.name}: a row has no column {column}; correct columns, or add {name} to "
                     "optional if the API omits empty values"
                 ) from None

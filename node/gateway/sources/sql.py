@@ -138,6 +138,7 @@ class SqlSource(Source):
         self._table_name = table
         self._schema = schema or self._driver.default_schema
         self._columns = dict(columns or {})
+        self._schema_changes = 0
         self.notations = notations
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
@@ -231,16 +232,21 @@ class SqlSource(Source):
         """List the columns, bypassing the schema cache."""
         return self._get_table(refresh=True).columns
 
+    def version(self) -> object:
+        """Return how often the columns were seen to change, so that the source is checked again."""
+        return self._schema_changes
+
     def check_access(self) -> None:
         """Check that the database admits a new connection, and has the table and its columns."""
         if self._dialect != "sqlite":
             with self._translate_errors():
                 self._driver.pool.renew()
         available = [column.name for column in self.describe()]
-        names = [find_column(name, available, source=self.name) for name in self._columns.values()]
-        table = self._table_clause(names)
-        select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).select_from(table)
+        table = self._table_clause([])
+        select = sqlalchemy.select(sqlalchemy.text("1")).select_from(table)
         self._fetch_value(select.where(sqlalchemy.false()))  # needs the privileges, but no row
+        for name in self._columns.values():
+            find_column(name, available, source=self.name)
 
     @contextmanager
     def scan_column(
@@ -313,6 +319,7 @@ class SqlSource(Source):
                 previous, table = table, self._reflect_table()
                 if previous is None or previous.kinds != table.kinds:
                     self._statements = LRUCache(STATEMENTS_MAX)
+                    self._schema_changes += previous is not None
                 self._table = table
             return table
 

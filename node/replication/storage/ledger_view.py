@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from contracts import exchanges
@@ -19,6 +19,7 @@ from contracts.catalogue import (
     Dataset,
     DatasetVersion,
     Description,
+    Field,
     parse_dataset,
     parse_description,
 )
@@ -168,6 +169,15 @@ class LedgerView:
     def read_description(self, dataset: Dataset | DatasetVersion) -> Description:
         """Return the description that a dataset was published with."""
         return parse_description(store_keys.read_document(self.reader.get, dataset.document))
+
+    def read_removed_fields(self, dataset: Dataset) -> tuple[Field, ...]:
+        """Return a dataset's removed fields as they were last described, oldest first."""
+        fields: list[Field] = []
+        for document, removed in groupby(dataset.removed, lambda each: each.document):
+            description = parse_description(store_keys.read_document(self.reader.get, document))
+            by_name = description.fields_by_name
+            fields += (by_name[each.name] for each in removed)
+        return tuple(fields)
 
     def _state(self, prefix: bytes, parse: Callable[[bytes], Item]) -> KeyRange[Item]:
         return KeyRange(self.reader, store_keys.state_key(prefix), parse)

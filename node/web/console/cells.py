@@ -58,7 +58,9 @@ class CellBuilder:
         self._ctx = ctx
         self._view = view
         self._query = f"?{query}" if query else ""
-        self._load_description = cache(partial(load_description, view, translator=ctx.translator))
+        self._load_description = cache(
+            partial(load_description, view, translator=ctx.translator, with_removed=True)
+        )
         self._terms = get_current_terms(view)
 
     def department(self, name: str) -> Cell:

@@ -12,12 +12,22 @@ from node.web.handlers.grant_descriptions import get_field_title
 
 
 def load_description(
-    view: LedgerView, provider: str, name: str, translator: Translator
+    view: LedgerView,
+    provider: str,
+    name: str,
+    translator: Translator,
+    *,
+    with_removed: bool = False,
 ) -> Description:
-    """Return the description of a dataset that exists, in the reader's language. Blocks."""
+    """Return the description of a dataset that exists, in the reader's language. Blocks.
+
+    Args:
+        with_removed: Whether to append the removed fields, which old grants and receipts name.
+    """
     dataset = get_dataset(view, provider, name)
     assert dataset is not None, "datasets are never deleted"
     description = view.read_description(dataset)
+    removed = view.read_removed_fields(dataset) if with_removed else ()
     return replace(
         description,
         title=translator.localize(description),
@@ -30,13 +40,13 @@ def load_description(
                 title=get_field_title(field, translator),
                 meaning=translator.select(field.meaning_translations, field.meaning),
             )
-            for field in description.fields
+            for field in (*description.fields, *removed)
         ),
     )
 
 
 def list_meanings(description: Description, names: Sequence[str], language: Language) -> list[str]:
-    """Return the meanings of fields, in the dataset's order. Removed fields keep their names.
+    """Return the meanings of fields, in the dataset's order. Unknown fields keep their names.
 
     A title in the reader's language is preferred to a meaning that has no translation.
     """
@@ -45,8 +55,8 @@ def list_meanings(description: Description, names: Sequence[str], language: Lang
             get_short_label(each, language) for each in description.fields if each.name in names
         ]
     known = {each.name: _get_meaning(each, language) for each in description.fields}
-    removed = [name for name in names if name not in known]
-    return [meaning for name, meaning in known.items() if name in names] + removed
+    unknown = [name for name in names if name not in known]
+    return [meaning for name, meaning in known.items() if name in names] + unknown
 
 
 def get_short_label(field: Field, language: Language) -> str:

@@ -1,13 +1,17 @@
 """Drafts, publishes and changes a department's datasets."""
 
 import hashlib
+from collections import Counter
+from collections.abc import Collection
 
 import msgspec
 
 from contracts import catalogue
 from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
+from contracts.grants import Grant, get_grant
 from contracts.resident_number import get_patterns
 from contracts.services import Operation, Service
+from contracts.state import grants_list
 from ledger.codec import encode
 from ledger.translations import to_translations
 from node.gateway.drafting.datasets import infer_draft
@@ -15,8 +19,10 @@ from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.review import check_expressions
 from node.gateway.drafting.source_checks import SourceCheck, examine_source
 from node.gateway.sources.base import SourceDataError, SourceUnavailable
+from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import (
     DatasetBody,
@@ -25,11 +31,18 @@ from node.web.handlers.schemas.sharing import (
     PublishDryRunResult,
     PublishResult,
     ServiceInterface,
+    WriteResult,
 )
 from node.web.handlers.scope import check_scope
 from node.web.handlers.service_files import read_configured_file
 from node.web.handlers.submit import WriteOptions, write
 from node.web.tokens import Token
+
+GRANTS_LISTED_MAX = 50
+"""Number of grants that a refused removal lists. The others are only counted."""
+
+GRANTS_SEARCHED_MAX = 10_000
+"""Number of a dataset's latest grants that are searched for them."""
 
 _NO_SOURCE = (
     "this node has no source for the dataset, so nothing could be checked; add it to node.toml and "
@@ -47,8 +60,10 @@ async def draft_dataset(department: DepartmentContext, token: Token, name: str) 
         raise Problem("source-not-configured", f"{name}; datasets with a source: {configured}")
     tables = department.config.sources.values()
     columns = next(table.get("columns", {}) for table in tables if table["dataset"] == name)
+    current = catalogue.get_dataset(department.node.view(), department.name, name)
+    removed = current.removed_names if current else ()
     try:
-        draft = await sources.run_in_thread(infer_draft, source, name, columns)
+        draft = await sources.run_in_thread(infer_draft, source, name, columns, removed)
     except (SourceUnavailable, SourceDataError) as error:
         raise Problem(
             "source-failed",
@@ -82,7 +97,7 @@ async def change_dataset(
     *,
     skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
-    """Change a dataset of this department. Fields and co-approvers may be added, not removed."""
+    """Change a dataset of this department. The fields that `offer` lacks are removed."""
     if offer.name != name:
         raise Problem(
             "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"
@@ -117,7 +132,8 @@ def _declare_nested_fields(
     """Add the nested fields that the steward, the sample or the published version names."""
     names = {*offer.nested_fields, *check.nested_fields}
     if current := catalogue.get_dataset(department.node.view(), department.name, offer.name):
-        names.update(description.fields_by_name.keys() & current.nested_fields)
+        names.update(current.nested_fields)
+        names -= dict(current.fields).keys() - description.fields_by_name.keys()
     return msgspec.structs.replace(description, nested_fields=tuple(sorted(names)))
 
 
@@ -207,12 +223,71 @@ async def _write_dataset(
     if obstacles and not (options.dry_run or is_retry):
         raise Problem("source-check-failed", ". ".join(obstacles))
     description = _declare_nested_fields(department, offer, description, check)
-    result = await write(
-        department, token, options, kind=kind, body=body, document=encode(description)
-    )
+    result = await _write_offer(department, token, options, kind, body, description)
     warnings = [*check.refusals, *check.errors, *check.warnings]
     if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
         return PublishDryRunResult(**result.model_dump(exclude={"warnings"}), warnings=warnings)
     return PublishResult(
         **result.model_dump(exclude={"warnings"}), warnings=[*warnings, *check.suggestions]
     )
+
+
+async def _write_offer(
+    department: DepartmentContext,
+    token: Token,
+    options: WriteOptions,
+    kind: str,
+    body: catalogue.DatasetOffer,
+    description: catalogue.Description,
+) -> WriteResult | DryRunResult:
+    """Submit the record. If grants prevent a removal, list them: the contract only counts them."""
+
+    def describe_grants() -> str:
+        with open_snapshot(department) as view:
+            grants = list_blocking_grants(
+                view, department.name, body.name, description.fields_by_name
+            )
+        texts = [
+            f"{each.grant_id.hex()[:16]} of {each.consumer} ({_describe_status(each)})"
+            for each in grants
+        ]
+        return f": {', '.join(texts)}" if texts else ""
+
+    try:
+        result = await write(
+            department, token, options, kind=kind, body=body, document=encode(description)
+        )
+    except Problem as problem:
+        if problem.code == "field-in-use":
+            problem.detail += await in_thread(describe_grants)
+        raise
+    if isinstance(result, DryRunResult) and result.code == "field-in-use":
+        result.detail = f"{result.detail}{await in_thread(describe_grants)}"
+    return result
+
+
+def _describe_status(grant: Grant) -> str:
+    has_amendment = grant.pending is not None and grant.pending.request is not None
+    return f"{grant.status}, amendment pending" if has_amendment else grant.status
+
+
+def list_blocking_grants(
+    view: LedgerView, publisher: str, name: str, kept: Collection[str]
+) -> list[Grant]:
+    """Return the grants that use a field of a table other than those `kept`, newest first. Blocks.
+
+    The search ends with the last such grant, or at `GRANTS_LISTED_MAX` or `GRANTS_SEARCHED_MAX`.
+    """
+    dataset = catalogue.get_dataset(view, publisher, name)
+    in_use = () if dataset is None else dataset.in_use
+    remaining = Counter({field: count for field, count in in_use if field not in kept})
+    found: list[Grant] = []
+    for grant_id in view.list_items(grants_list(publisher, name)).latest(GRANTS_SEARCHED_MAX):
+        if not remaining or len(found) == GRANTS_LISTED_MAX:
+            break
+        grant = get_grant(view, grant_id)
+        assert grant is not None, "grants are never deleted"
+        if not remaining.keys().isdisjoint(grant.fields_in_use):
+            found.append(grant)
+            remaining -= Counter(grant.fields_in_use)
+    return found

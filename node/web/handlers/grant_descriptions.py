@@ -55,12 +55,12 @@ def get_field_title(field: Field, language: Language) -> str:
 
 
 def load_field_titles(view: LedgerView, dataset_id: str, language: Language) -> dict[str, str]:
-    """Return the titles that the fields of "publisher/name" have, by name. Blocks."""
+    """Return the titles of the current and removed fields of "publisher/name", by name. Blocks."""
     publisher, _, name = dataset_id.partition("/")
     dataset = get_dataset(view, publisher, name) if name else None
     if dataset is None:
         return {}
-    fields = view.read_description(dataset).fields
+    fields = (*view.read_description(dataset).fields, *view.read_removed_fields(dataset))
     return {field.name: title for field in fields if (title := get_field_title(field, language))}
 
 
@@ -128,6 +128,7 @@ def list_grant_terms(
         requested = grant.original_request
     dataset = get_grant_dataset(view, grant)
     titles = load_field_titles(view, terms.dataset_name, language)
+    names = (*dict(dataset.fields), *dataset.removed_names)
     describer = GrantDescriber(
         language=language,
         consumer=grant.consumer,
@@ -142,7 +143,7 @@ def list_grant_terms(
         vocabulary=get_current_terms(view),
         department_title=partial(get_department_title, view, language=language),
         dataset_title=f"{language.localize(dataset)} ({terms.dataset_name})",
-        field_titles={name: name.replace("_", " ") for name, _ in dataset.fields} | titles,
+        field_titles={name: name.replace("_", " ") for name in names} | titles,
     )
     is_first_version = is_pending and grant.status == "requested"
     rows = describer.list_rows(

@@ -38,7 +38,7 @@ from node.web.handlers.schemas.sharing import (
 )
 
 
-def dataset_view(dataset: Dataset) -> DatasetView:
+def dataset_view(view: LedgerView, dataset: Dataset) -> DatasetView:
     """Convert a dataset to its response schema."""
     return DatasetView(
         publisher=dataset.publisher,
@@ -46,6 +46,10 @@ def dataset_view(dataset: Dataset) -> DatasetView:
         title=dataset.title,
         translations=dict(dataset.translations),
         fields=[{"name": name, "type": kind} for name, kind in dataset.fields],
+        removed_fields=[
+            {"name": field.name, "title": field.title}
+            for field in view.read_removed_fields(dataset)
+        ],
         subject_field=dataset.subject_field,
         about=dict(dataset.about),
         subject_kinds=dict(dataset.subject_kinds),

@@ -473,6 +473,11 @@ class Oracle:
         return codes
 
     def _grant_refuse(self, by: str, body: Any, time_ms: int) -> set[str]:
+        grant = self.grants.get(body.grant_id)
+        is_unconfirmed = grant is not None and grant.emergency and grant.status == "requested"
+        if grant and is_unconfirmed and by == grant.request.provider and body.version == 1:
+            grant.status = "refused"
+            return set()
         return self._discard_pending(by, body, "approvers", "refused")
 
     def _grant_retract(self, by: str, body: Any, time_ms: int) -> set[str]:

@@ -114,10 +114,17 @@ def change_to_description_without_fields(scenario: Scenario) -> Submission:
     return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
 
 
-@refused("incompatible-change")
-def change_that_removes_field(scenario: Scenario) -> Submission:
-    document = description(("district", "person"))
+@refused("field-in-use")
+def change_that_removes_granted_field(scenario: Scenario) -> Submission:
+    document = description(("insured", "person"))
     return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
+
+
+@refused("field-removed")
+def change_that_restores_removed_field(scenario: Scenario) -> Submission:
+    document = description(("district", "person"))
+    scenario.accept(scenario.sign(PROVIDER, "dataset.change", offer(), document=document))
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=description())
 
 
 @refused("incompatible-change")

@@ -65,11 +65,6 @@ def test_change_may_add_and_reorder_fields_and_replace_offer(scenario: Scenario)
     assert known.offer.sharing == "open"
 
 
-def test_change_cannot_remove_previously_added_field(scenario: Scenario) -> None:
-    scenario.accept(change(scenario, description((*FIELDS, "income"))))
-    assert scenario.codes(change(scenario, description())) == ["incompatible-change"]
-
-
 def test_dataset_without_subject_field_cannot_gain_one(ledger: Ledger) -> None:
     nobody = description(("line",), subject=None)
     trips = offer("trips", classification="public")

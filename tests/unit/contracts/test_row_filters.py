@@ -186,13 +186,17 @@ def test_approvers_can_only_tighten_filter_and_modes() -> None:
 
 
 @pytest.mark.parametrize(
-    "document", [description(("district", "person")), description(insured="boolean")]
+    ("document", "code"),
+    [
+        (description(("district", "person")), "field-in-use"),
+        (description(insured="boolean"), "incompatible-change"),
+    ],
 )
-def test_filtered_field_cannot_be_removed_or_retyped(document: bytes) -> None:
+def test_filtered_field_cannot_be_removed_or_retyped(document: bytes, code: str) -> None:
     scenario = Scenario()
     scenario.add_grant(row_filter=where("insured=yes"))
     change = scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
-    assert scenario.codes(change) == ["incompatible-change"]
+    assert scenario.codes(change) == [code]
 
 
 @pytest.mark.parametrize(

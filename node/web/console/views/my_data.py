@@ -129,7 +129,9 @@ def _load_descriptions(
     """Return the descriptions of the entries' datasets, by provider and name. Blocks."""
     names = {(entry.provider, entry.dataset) for entry in entries}
     with open_snapshot(ctx.department) as view:
-        return {name: load_description(view, *name, ctx.translator) for name in names}
+        return {
+            name: load_description(view, *name, ctx.translator, with_removed=True) for name in names
+        }
 
 
 def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:

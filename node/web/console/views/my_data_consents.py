@@ -159,7 +159,11 @@ def _describe_terms(ctx: PageContext, terms: Sequence[ConsentTerms]) -> list[Ter
             grant = get_grant(view, each.grant_id)
             assert grant is not None, "terms are derived from a grant"
             description = load_description(
-                view, grant.request.provider, grant.request.dataset, ctx.translator
+                view,
+                grant.request.provider,
+                grant.request.dataset,
+                ctx.translator,
+                with_removed=True,
             )
             fields = list_meanings(description, each.fields, ctx.translator)
             views.append(TermsView(each, grant, description.title, fields))

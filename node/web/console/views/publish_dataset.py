@@ -25,6 +25,7 @@ from contracts.catalogue import (
     get_dataset,
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
+from contracts.grants import Grant
 from contracts.resident_number import get_resident_number
 from contracts.retention import retention_min_ms
 from node.gateway.sources.service import ServiceSource
@@ -41,11 +42,13 @@ from node.web.console.views.translation_inputs import TranslationInputs
 from node.web.handlers.datasets import (
     change_dataset,
     draft_dataset,
+    list_blocking_grants,
     publish_dataset,
 )
 from node.web.handlers.grant_descriptions import get_department_title
+from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import DatasetBody, DatasetDraft
+from node.web.handlers.schemas.sharing import DatasetBody, DatasetDraft, PublishDryRunResult
 from node.web.handlers.serializers import to_jsonable
 from node.web.handlers.submit import WriteOptions
 
@@ -54,7 +57,7 @@ SHARING_CLASSES = ("open", "conditional", "closed")
 
 
 class ColumnRow(NamedTuple):
-    """A source column in the form. A published column cannot be deselected."""
+    """A source column in the form."""
 
     name: str
     type: str
@@ -91,10 +94,20 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
     context["unsent"] = (
         _unsent_text(submitted_form, context) if problem is not None and not ctx.form else ""
     )
+    if problem is not None and problem.code == "field-in-use":
+        context["blocking_grants"] = await asyncio.to_thread(_list_blocking_grants, ctx, name)
     status = 200 if problem is None else 422
     return ctx.render(
         "publish_dataset.html", status=status, problem=problem, warnings=warnings, **context
     )
+
+
+def _list_blocking_grants(ctx: PageContext, name: str) -> list[tuple[Grant, list[str]]]:
+    """Return the grants that use deselected fields, each with those fields. Blocks."""
+    kept = [str(item) for item in ctx.form.getlist("field")]
+    with open_snapshot(ctx.department) as view:
+        grants = list_blocking_grants(view, ctx.department.name, name, kept)
+    return [(each, [field for field in each.fields_in_use if field not in kept]) for each in grants]
 
 
 async def _load_draft(ctx: PageContext, name: str) -> DatasetDraft:
@@ -164,6 +177,8 @@ async def submit_dataset(
             result = await change_dataset(
                 department, token, name, body, options, skip_source_check=True
             )
+        if isinstance(result, PublishDryRunResult) and result.code == "field-in-use":
+            raise Problem("refused", result.detail or "", code=result.code)  # before confirming
         return result.warnings
 
     # An operator installs a service's file after the steward has uploaded it here.
@@ -319,6 +334,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
     context = build_terms_context(ctx, name, draft.offer, is_edited=bool(ctx.form))
     return context | {
         "field_types": get_args(FieldType),
+        "permanent_fields": context["dataset"].permanent_fields if context["dataset"] else (),
         "columns": _list_columns(ctx.form, draft, context["published"], context["published_kinds"]),
         "skipped_columns": draft.skipped_columns,
         "renamed_columns": draft.columns,

@@ -523,6 +523,7 @@ class DatasetView(BaseModel):
     """A dataset on the ledger.
 
     Attributes:
+        removed_fields: The `name` and `title` of each field that it no longer has.
         about: For each field that is about a further person, the field that identifies her.
         change_field: The change column, which exports compare with `since`.
         service: Null for a table.
@@ -533,6 +534,7 @@ class DatasetView(BaseModel):
     title: str
     translations: dict[str, str]
     fields: list[dict[str, str]]
+    removed_fields: list[dict[str, str]]
     subject_field: str | None
     about: dict[str, str]
     subject_kinds: dict[str, SubjectKind]

@@ -148,7 +148,7 @@ def list_datasets(
             is_listed = internal or not is_internal(entry, department.name)
             if not is_listed or not token.covers(f"{entry.publisher}/{entry.offer.name}"):
                 return None
-            return None if match_dataset(view, entry, search) is None else dataset_view(entry)
+            return None if match_dataset(view, entry, search) is None else dataset_view(view, entry)
 
         items, next_cursor = paginate(department, view.datasets(publisher), cursor, limit, convert)
     return DatasetPage(items=items, next=next_cursor)
@@ -159,7 +159,8 @@ def get_dataset(
     department: DepartmentDep, token: ReaderOrApp, publisher: NamePath, name: NamePath
 ) -> DatasetView:
     """Get one dataset."""
-    return dataset_view(_get_dataset_in_scope(department, token, publisher, name))
+    entry = _get_dataset_in_scope(department, token, publisher, name)
+    return dataset_view(department.node.view(), entry)
 
 
 @router.get("/datasets/{publisher}/{name}/description", dependencies=[Consistent])
@@ -253,7 +254,11 @@ async def change_dataset(
     options: Options,
     skip_source_check: bool = False,
 ) -> PublishResult | PublishDryRunResult:
-    """Change a dataset of this department. Fields and co-approvers may be added, not removed.
+    """Change a dataset of this department. Co-approvers may be added, not removed.
+
+    A table's field is removed by leaving it out, once no requested, approved or suspended grant
+    names it or filters on it. Its name cannot be used again. Subject fields, the change column and
+    operations stay.
 
     A field's type may be corrected, unless that would alter a row filter or an access log. A
     service may get further operations, corrected subject locators and a newer description file, but

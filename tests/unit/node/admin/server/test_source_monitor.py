@@ -1,7 +1,9 @@
 """`source_monitor`: periodic checks of a running node's sources."""
 
 import asyncio
+import sqlite3
 import threading
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -13,6 +15,7 @@ from contracts.catalogue import SourceField
 from node.admin.server import source_monitor
 from node.gateway.sources.base import SourceRegistry, SourceUnavailable
 from node.gateway.sources.files import FileSource
+from node.gateway.sources.sql import SqlSource
 
 
 class FailingSource:
@@ -57,6 +60,31 @@ def test_crashing_or_hanging_source_check_blocks_nothing_else(
     assert alarms == ["second"]
     for source in sources.values():  # the default executor is needed for vault writes
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]
+
+
+def test_running_node_notices_a_dropped_column_until_its_field_is_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, fields = (
+        tmp_path / "permits.db",
+        [SourceField("zone", "text"), SourceField("fax", "text")],
+    )
+    monkeypatch.setattr(source_monitor, "published_fields", lambda *_: tuple(fields))
+    monkeypatch.setattr(source_monitor, "PROBE_INTERVAL_S", 0.0)
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("CREATE TABLE permits (zone text, telefax text)")
+        url, columns = f"sqlite:///{file}", {"fax": "telefax"}
+        with closing(SqlSource("permits", url=url, table="permits", columns=columns)) as source:
+            department = Mock(sources=SourceRegistry({"permits": source}))
+            monitor, alarms = source_monitor.SourceMonitor(department), department.node.alarms
+            asyncio.run(monitor.check_due_sources())
+            database.execute("ALTER TABLE permits DROP COLUMN telefax")
+            for _ in range(2):  # the probe sees the change, and the next poll compares the fields
+                asyncio.run(monitor.check_due_sources())
+            assert "dataset remove-field permits fax`" in alarms.activate.call_args.args[0].detail
+            fields.pop()
+            asyncio.run(monitor.check_due_sources())
+            assert alarms.method_calls[-1][0] == "clear"
 
 
 def test_source_is_checked_as_soon_as_it_refuses_connections_or_recovers(
