@@ -18,7 +18,7 @@ from audit.mirror import Mirror
 from contracts.catalogue import parse_dataset
 from contracts.consortium import get_key_host
 from contracts.coverage import find_uncovered, is_searched
-from contracts.grants import Grant, get_subject_tag_key, parse_grant
+from contracts.grants import Grant, get_subject_tag_key, parse_grant, serves_my_data
 from contracts.periods import Period, get_cutoff_ms, get_provider_periods
 from contracts.retention import get_due_ms, get_holds
 from contracts.row_filters import format_row_filter
@@ -90,6 +90,15 @@ class Access(NamedTuple):
     remark: str
     exchange_id: str | None
     grant_id: str
+
+
+class Visit(NamedTuple):
+    """A provider's receipt for showing the person her own access log, through a portal."""
+
+    time_ms: int | None
+    provider: str
+    portal: str
+    exchange_id: str | None
 
 
 @dataclass(slots=True)
@@ -198,8 +207,9 @@ class SubjectAudit:
         ]
 
     def list_accesses(self) -> list[Access]:
-        """Return the person's accesses and the exports, oldest first, and then the counts."""
-        rows = [*self._accesses.values(), *self._iter_exports()]
+        """Return the accesses by others and the exports, oldest first, and then the counts."""
+        rows = [row for row in self._accesses.values() if not self._is_visit(row)]
+        rows += self._iter_exports()
         rows.sort(key=lambda row: row.time_ms or 0)
         ids = ",".join(row.exchange_id or "" for row in rows)
         outcomes = self._mirror.database.query(_OUTCOMES_SQL, {"ids": ids}).rows
@@ -220,6 +230,17 @@ class SubjectAudit:
             accesses.append(row._replace(remark=_join(voided.get(key), row.remark, doubt)))
         counts = [row for grant in self._grants.values() for row in self._iter_counts(grant)]
         return accesses + counts
+
+    def list_visits(self) -> list[Visit]:
+        """Return the person's own visits to My data, oldest first."""
+        rows = sorted(filter(self._is_visit, self._accesses.values()), key=lambda x: x.time_ms or 0)
+        return [
+            Visit(row.time_ms, row.dataset.partition("/")[0], row.consumer, row.exchange_id)
+            for row in rows
+        ]
+
+    def _is_visit(self, row: Access) -> bool:
+        return serves_my_data(self._view, self._grants[bytes.fromhex(row.grant_id)])
 
     def _find_signing_host(self, record_id: bytes) -> str | None:
         ledger = self._mirror.ledger.get

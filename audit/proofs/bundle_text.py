@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any
 
+from contracts.limits import ROWS_MIN
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import explain_term
 from ledger.timestamps import format_time
@@ -155,7 +156,8 @@ def _describe_grant(facts: Facts) -> Iterator[str]:
 
 def _describe_delivery(facts: Facts) -> Iterator[str]:
     provider, source = facts["provider"], _attribute_delivery(facts)
-    amount = f", with up to {facts['rows']} rows" if facts["rows"] else ""
+    # The smallest bucket says nothing: a lookup of one person is in it too.
+    amount = f", with up to {facts['rows']} rows" if facts["rows"] > ROWS_MIN else ""
     if amount and facts["mode"] == "export" and facts["is_delivery_proven"]:
         amount += f" according to {provider}"  # the consumer's node does not parse a file
     yield f"{source} the access mode was {facts['mode']}{amount}."

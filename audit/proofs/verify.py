@@ -47,6 +47,7 @@ from audit.proofs.trust import TrustRoot, UnconfirmedProof
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant
+from contracts.limits import ROWS_MIN
 from contracts.row_filters import format_row_filter
 from contracts.state import (
     index_key,
@@ -276,7 +277,8 @@ def _verify_receipt(statement: ReceiptStatement, certified: CertifiedView) -> De
         f"{provider} signed a receipt for exchange {exchange_id}, in record {facts['record_id']}.",
         f"{provider} states that {requester} made the request, under grant {facts['grant_id']}.",
         f"{provider} states that the response had up to {item.rows} rows, {item.size_bytes} bytes "
-        f"and {item.subjects} data subjects.",
+        f"and {item.subjects} data subjects. These numbers are rounded up: one row or person "
+        f"counts as {ROWS_MIN}.",
         "This file does not show whether the consumer confirms this, or the receipt was voided.",
         f"{provider} states that the exchange took place in another system."
         if is_external

@@ -8,6 +8,7 @@ from audit.report.content import BULK_LOOKUP_ROWS, Access, Emergency
 from audit.sql.time_zones import to_local
 from common.error_codes import ERROR_CODES
 from common.i18n import N_, Language
+from contracts.limits import ROWS_MIN
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.translations import Translations
@@ -125,6 +126,9 @@ class Formatter:
         _ = self._translate
         if not row.exchanges:
             return None
+        total = row.people_at_most if row.rows_at_most is None else row.rows_at_most
+        if total == row.exchanges * ROWS_MIN:  # as for lookups of one person each
+            return _("Too few per request to be counted")
         if row.rows_at_most is not None:
             return _("up to %(count)s rows", count=format(row.rows_at_most, ","))
         if row.people_at_most is not None:

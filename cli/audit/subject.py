@@ -14,6 +14,7 @@ from audit.analysis.subject_accesses import (
     Access,
     ProviderResult,
     SubjectAudit,
+    Visit,
     list_retained_periods,
 )
 from audit.attribution import DISPUTE_REMEDY
@@ -29,6 +30,7 @@ from cli.output import (
 )
 from common.subject_search import InvalidSearch, parse_searched_number
 from contracts.coverage import describe_uncovered
+from contracts.text_formatting import format_count
 from contracts.usage_index_proofs import SubjectAccesses
 from ledger.timestamps import format_time
 
@@ -113,6 +115,7 @@ def subject(
         for url, provider_responses in responses:
             audit.add(provider_responses, url)
         rows, coverage, status = audit.list_accesses(), audit.list_coverage(), mirror.status
+        visits = audit.list_visits()
     has_all_lookups = not failures and not any(each.gaps for each in coverage)
     has_calls = any(row.mode == "call" for row in rows)
     verdict = INCOMPLETE
@@ -124,7 +127,7 @@ def subject(
     lines += (_describe(each, dataset, audit.uncovered) for each in coverage)
     if any(UNACKNOWLEDGED in row.remark for row in rows):
         lines.append(DISPUTE_REMEDY)
-    lines += (*LEGEND, describe_status(status))
+    lines += (*_describe_visits(visits), *LEGEND, describe_status(status))
     notes = [collapse_whitespace(line) for line in lines]
     extra = {
         "has_all_lookups": has_all_lookups,
@@ -133,6 +136,7 @@ def subject(
         "uncovered": audit.uncovered,
         "providers": [asdict(each) for each in coverage],
         "failures": failures,
+        "own_visits": [each._asdict() for each in visits],
         "verified": status_json(status),
     }
     output.rows("Accesses to one person's data", Access._fields, rows, notes=notes, extra=extra)
@@ -174,6 +178,16 @@ def _format_verdict(dataset: str | None, *, has_uncovered: bool, has_calls: bool
     if has_calls:
         return f"{verdict}. A service call may have concerned the person without being listed."
     return f"{verdict}."
+
+
+def _describe_visits(visits: list[Visit]) -> list[str]:
+    if not visits:
+        return []
+    return [
+        f"The person's own visits to My data are not listed: {format_count(len(visits), 'request')}"
+        f" for the access log, the last at {format_time(visits[-1].time_ms or 0)}. "
+        "With --format json, see own_visits."
+    ]
 
 
 def _read_identifier(argument: str | None) -> str:

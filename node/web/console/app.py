@@ -28,6 +28,7 @@ from common.bidi import isolate_in_html
 from common.i18n import nest_quotes
 from contracts.consortium import get_key_host, get_node
 from contracts.issuers import get_portal
+from contracts.limits import ROWS_MIN
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
@@ -423,6 +424,7 @@ class Console:
             logo=draw_seal([True] * 5, checked=True),
             draw_seal=draw_seal,
             seals=seals,
+            smallest_count=ROWS_MIN,
             widgets=Widgets(translator),
             static=lambda name: self._static_url + name,
         )

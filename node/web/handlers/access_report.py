@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from common.i18n import Language
 from common.workbook import Sheet
 from contracts.coverage import find_uncovered
-from contracts.grants import Grant
+from contracts.grants import Grant, serves_my_data
 from contracts.usage_index import AccessTerms, is_disclosed
 from ledger.timestamps import format_time
 from node.privacy.access_logs.access_history import FoundAccesses
@@ -151,8 +151,11 @@ def _describe(
             "sender": get_department_title(view, grant.consumer, _),
             "recipient": get_department_title(view, request.provider, _),
         }
+    is_own_visit = serves_my_data(view, grant)
     return (
-        get_department_title(view, grant.consumer, _),
+        _("You, through My data")
+        if is_own_visit
+        else get_department_title(view, grant.consumer, _),
         access,
         _.localize(get_grant_dataset(view, grant)),
         ", ".join(titles[request.dataset_name].get(each, each) for each in fields)

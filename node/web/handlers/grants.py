@@ -82,7 +82,7 @@ async def approve_grant(
     Args:
         grant_id: The full ID, in hexadecimal.
         version: The pending version that the approver has read.
-        part: The narrower terms to approve. None approves the whole request.
+        part: The terms to approve. None approves the whole request.
 
     Raises:
         Problem: The version is unknown, the ledger refuses the approval, or the wait timed out.
@@ -99,6 +99,8 @@ async def approve_grant(
         grant_state = await read_with_catch_up(department, read_grant)
         request = get_requested_terms(grant_state)
         approved_part = build_partial_approval(department, request, part)
+        if contract.is_whole_request(request, approved_part):
+            approved_part = None  # or the ledger would say that only a part was approved
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
     return await write(department, token, options, kind="grant.approve", body=body)
 

@@ -171,6 +171,22 @@ def test_scoped_token_sees_nothing_about_other_datasets(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.parametrize("body", [{}, {"onward": False, "modes": ["search", "lookup", "export"]}])
+def test_approval_that_restricts_nothing_is_not_called_partial(
+    tmp_path: Path, body: dict[str, object]
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        terms = grant_seen_by(pair.consumer, pair.grant_id).request
+        await _submit(pair.consumer, "grant.amend", GrantAmend(pair.grant_id, terms), None)
+        await catch_up(pair)
+        steward, path = Caller(pair.provider, "steward"), f"/v1/grants/{pair.grant_id.hex()}"
+        approval = await steward.send("POST", f"{path}/approve?version=2", json=body)
+        record = await steward.get(f"/v1/records/{approval.json()['record_id']}")
+        assert "approved an amendment" in record["summary"]
+
+    run(tmp_path, scenario)
+
+
 def test_record_of_a_partial_approval_shows_what_was_approved(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         terms = grant_seen_by(pair.consumer, pair.grant_id).request

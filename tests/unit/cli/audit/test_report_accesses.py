@@ -122,7 +122,13 @@ def test_first_page_lists_exports_searches_and_emergencies(page: html.HtmlElemen
         ("Export", "Housing Bureau", "Patients", "1", "up to 5,000 rows"),
         ("Export", "Culture and Tourism Bureau", "Patients", "2", "Not counted"),
         ("Export", "Housing Bureau", "Residents", "1", "up to 500 rows"),
-        ("Emergency Not justified", "Transport Bureau", "Residents", "2", "up to 20 rows"),
+        (
+            "Emergency Not justified",
+            "Transport Bureau",
+            "Residents",
+            "2",
+            "Too few per request to be counted",
+        ),
         ("Search by conditions", "Health Commission", "Residents", "3 1 voided", "up to 70 rows"),
         (
             "Service call that reads Some with over 100 results",
