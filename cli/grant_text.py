@@ -246,6 +246,9 @@ def _summarize_effect(
 
 def format_status(item: dict[str, Any]) -> str:
     """Return the API's status, with the reason if an approved grant allows no exchanges now."""
+    is_open = item["status"] in ("requested", "approved", "suspended")
+    if is_open and item["denial_code"] == "department-retired":
+        return "ended (a party is retired)"
     if item["status"] == "approved" and not item["allows_exchange"]:
         return f"approved (no exchanges now: {item['denial_code']})"
     return str(item["status"])

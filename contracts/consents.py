@@ -16,6 +16,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from contracts.catalogue import get_dataset
+from contracts.consortium import check_department_active
 from contracts.exchanges import commitment
 from contracts.grant_lifecycle import current_event
 from contracts.grants import (
@@ -24,6 +25,7 @@ from contracts.grants import (
     Grant,
     GrantEvent,
     find_grant_status_refusal,
+    find_retirement_refusal,
     get_grant,
     needs_consent,
 )
@@ -190,7 +192,12 @@ def get_consent_grant(view: View, grant_id: bytes, *, time_ms: int) -> Grant | R
     assert dataset is not None, "datasets are never deleted"
     if not needs_consent(view, grant.request, dataset):
         return Refusal("consent-not-applicable", "the grant does not rely on people's consent")
-    return find_grant_status_refusal(grant, time_ms=time_ms) or grant
+    return (
+        find_retirement_refusal(view, grant)
+        or find_grant_status_refusal(grant, time_ms=time_ms)
+        or check_department_active(view, grant.request.provider)
+        or grant
+    )
 
 
 def give(context: Context, body: ConsentGive) -> Refusal | None:

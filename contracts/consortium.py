@@ -243,6 +243,7 @@ class Member(Format, frozen=True):
         recovery_key: The most recently enrolled recovery key, or None.
         host: None if the department is served by its own nodes.
         translations: Of the title.
+        keeps_access_log: Whether the department is suspended, but its access log stays in service.
     """
 
     title: Annotated[str, Meta(max_length=200)]
@@ -253,6 +254,7 @@ class Member(Format, frozen=True):
     recovery_key: PublicKey | None = None
     host: Host | None = None
     translations: Translations = ()
+    keeps_access_log: bool = False
 
 
 class KeyState(Format, frozen=True):
@@ -442,6 +444,32 @@ def check_department_active(view: View, department: str) -> Refusal | None:
     return None
 
 
+def check_not_retired(view: View, department: str) -> Refusal | None:
+    """Return a refusal if the department has been retired."""
+    return check_department_active(view, department) if is_retired(view, department) else None
+
+
+def check_access_log_in_service(view: View, department: str) -> Refusal | None:
+    """Return a refusal unless the department is active, or suspended with its access log kept."""
+    member = get_member(view, department)
+    if member is not None and member.keeps_access_log:
+        return None
+    return check_department_active(view, department)
+
+
+def find_id_token_refusal(view: View, department: str) -> Refusal | None:
+    """Return a refusal if a resident's ID token must not be sent to a department's nodes.
+
+    An intruder could use the token to read her access log at other departments. The nodes of a
+    hosted department are its host's, so the host must be active too.
+    """
+    refusal = check_access_log_in_service(view, department)
+    operator = get_serving_department(view, department)
+    if refusal is not None or operator == department:
+        return refusal
+    return check_department_active(view, operator)
+
+
 def get_serving_department(view: View, department: str) -> str:
     """Return the department whose nodes serve `department`: its host, or itself.
 
@@ -455,7 +483,12 @@ def get_serving_department(view: View, department: str) -> str:
 
 
 def list_serving_nodes(view: View, department: str) -> tuple[bytes, ...]:
-    """Return the ids of the nodes that serve a department: its own, or those of its host."""
+    """Return the ids of the nodes that serve a department: its own, or those of its host.
+
+    A retired department has none.
+    """
+    if is_retired(view, department):
+        return ()
     member = get_member(view, get_serving_department(view, department))
     return () if member is None else member.nodes
 

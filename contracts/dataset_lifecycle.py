@@ -42,7 +42,7 @@ from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number, mark_in_use
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
-from contracts.state import Context, dataset_key, dataset_versions_list
+from contracts.state import Context, View, dataset_key, dataset_versions_list
 from contracts.text_formatting import format_count
 from ledger.codec import check_rules_version, encode
 from ledger.errors import Malformed
@@ -139,6 +139,14 @@ def withdraw(context: Context, body: DatasetWithdraw) -> Refusal | None:
     withdrawn = msgspec.structs.replace(current, status="withdrawn", changed_height=context.height)
     context.state.put(dataset_key(context.department, body.name), encode(withdrawn))
     return None
+
+
+def is_offered(view: View, dataset: Dataset) -> bool:
+    """Return True unless a dataset is withdrawn, or its publisher is retired.
+
+    A retirement changes no dataset's `status`, so that its cost does not depend on their number.
+    """
+    return dataset.status == "offered" and not is_retired(view, dataset.publisher)
 
 
 def remove_co_approver(

@@ -13,7 +13,11 @@ import msgspec
 from contracts.access_modes import check_requested_modes
 from contracts.application_grants import index_grant
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset, has_resident_subject
-from contracts.consortium import check_department_active, have_common_signer, is_retired
+from contracts.consortium import (
+    check_not_retired,
+    have_common_signer,
+    is_retired,
+)
 from contracts.grants import (
     DISCLOSURE_FIELDS,
     Deferral,
@@ -32,6 +36,7 @@ from contracts.grants import (
     Status,
     Suspension,
     check_legal_basis,
+    check_may_provide,
     derive_coverage,
     find_excess,
     get_approvers,
@@ -630,10 +635,11 @@ def _validate_request(
     if dataset is None:
         return Refusal("unknown-dataset", dataset_name)
     if dataset.status == "withdrawn":
-        return Refusal("dataset-withdrawn", dataset_name)
+        retired = check_not_retired(context.state, body.provider)
+        return retired or Refusal("dataset-withdrawn", dataset_name)
     if body.provider == context.department and body.dataset != ACCESS_LOG_DATASET:
         return Refusal("own-dataset", dataset_name)
-    inactive = check_department_active(context.state, body.provider)
+    inactive = check_may_provide(context.state, context.department, body)
     if inactive is not None:
         return inactive
     for name in dataset.offer.co_approvers:

@@ -26,6 +26,7 @@ from msgspec import Meta
 
 from contracts.calendars import get_working_days
 from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
     CO_APPROVERS_MAX,
     DERIVATIONS_MAX,
     FIELDS_MAX,
@@ -36,7 +37,13 @@ from contracts.catalogue import (
     get_dataset,
     has_resident_subject,
 )
-from contracts.consortium import check_department_active, is_retired
+from contracts.consortium import (
+    check_access_log_in_service,
+    check_department_active,
+    check_not_retired,
+    is_retired,
+)
+from contracts.issuers import get_portal
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal
 from contracts.row_filters import RowFilter
@@ -709,14 +716,23 @@ def find_grant_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | N
     """
     hours = grant.request.limits.hours
     refusal = find_grant_status_refusal(grant, time_ms=time_ms)
-    if refusal is not None:
-        return refusal
-    if hours is not None and not hours.contains(time_ms):
-        return Refusal(
-            "outside-hours",
-            f"grant {grant.grant_id.hex()[:16]}… allows exchanges {hours}",
+    if refusal is None and hours is not None and not hours.contains(time_ms):
+        detail = f"grant {grant.grant_id.hex()[:16]}… allows exchanges {hours}"
+        refusal = Refusal("outside-hours", detail)
+    if refusal is None:
+        refusal = _check_dataset_available(
+            view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX
         )
-    return _check_dataset_available(view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX)
+    if refusal is None:
+        return None
+    # Any other refusal would suggest that waiting or a renewal can help.
+    return find_retirement_refusal(view, grant) or refusal
+
+
+def find_retirement_refusal(view: View, grant: Grant) -> Refusal | None:
+    """Return a refusal if the provider or the consumer is retired, which ends a grant for good."""
+    provider, consumer = grant.request.provider, grant.consumer
+    return check_not_retired(view, provider) or check_not_retired(view, consumer)
 
 
 def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
@@ -750,7 +766,8 @@ def find_grant_usability_refusal(view: View, grant: Grant, *, time_ms: int) -> R
     """Return a refusal if the grant is unusable at `time_ms`, disregarding its hours."""
     short_id = grant.grant_id.hex()[:16]
     return (
-        find_grant_status_refusal(grant, time_ms=time_ms)
+        find_retirement_refusal(view, grant)
+        or find_grant_status_refusal(grant, time_ms=time_ms)
         or grant.request.limits.find_quota_refusal(
             Counts(grant.used().exchanges + 1), name=short_id
         )
@@ -765,8 +782,24 @@ def _check_parties(view: View, grant: Grant, dataset: Dataset | None) -> Refusal
     request = grant.request
     if dataset is None or dataset.status == "withdrawn":
         return Refusal("dataset-withdrawn", f"{request.provider}/{request.dataset}")
-    return check_department_active(view, request.provider) or check_department_active(
-        view, grant.consumer
+    refusal = check_may_provide(view, grant.consumer, request)
+    return refusal or check_department_active(view, grant.consumer)
+
+
+def check_may_provide(view: View, consumer: str, terms: GrantRequest) -> Refusal | None:
+    """Return a refusal if the provider's status rules out a grant with these terms."""
+    if is_portal_request(view, consumer, terms):
+        return check_access_log_in_service(view, terms.provider)
+    return check_department_active(view, terms.provider)
+
+
+def is_portal_request(view: View, consumer: str, terms: GrantRequest) -> bool:
+    """Return True if terms only let the current portal show people their access logs."""
+    return (
+        terms.dataset == ACCESS_LOG_DATASET
+        and terms.modes == ("lookup",)
+        and terms.disclosure != "deferred"
+        and consumer == get_portal(view).department
     )
 
 
@@ -932,6 +965,8 @@ def get_next_action(view: View, grant: Grant, *, time_ms: int) -> NextAction | N
     """Return the action that the grant is waiting for, or None."""
     pending, emergency = grant.pending, grant.emergency
     if pending is not None:
+        if find_retirement_refusal(view, grant) is not None:
+            return None
         if pending.stage == "information-asked":
             return NextAction((grant.consumer,), "answer", None)
         approvers = get_approvers(view, grant)
@@ -981,14 +1016,15 @@ def has_ended(view: View, grant: Grant, *, time_ms: int) -> bool:
         or (time_ms >= request.valid_until_ms and grant.pending is None)
         or (grant.status == "requested" and not is_undecided)  # an emergency that nobody confirmed
         or (dataset is not None and dataset.status == "withdrawn")
-        or is_retired(view, request.provider)
-        or is_retired(view, grant.consumer)
+        or find_retirement_refusal(view, grant) is not None
     )
 
 
 def is_overdue(view: View, grant: Grant, *, time_ms: int) -> bool:
     """Return True if the approvers have missed the deadline for a pending version."""
     if grant.pending is None or grant.status not in ("requested", "approved", "suspended"):
+        return False
+    if find_retirement_refusal(view, grant) is not None:
         return False
     due = decision_deadline_ms(view, grant.pending)
     return due is not None and time_ms >= due

@@ -10,6 +10,7 @@ Every action preserves these invariants:
 3. Retirement of departments and nodes is permanent. A new node has a new key.
 4. The target voters are active nodes. Their number is between `voters-min` and `voters-max`, and
    greater than `byzantine-voters`. The target does not change during a joint configuration.
+5. A member's title changes only by `RenameDepartment`, whatever a later enrolment says.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,6 +27,7 @@ from contracts.consortium import (
     DEPARTMENT_NODES_MAX,
     DEPARTMENTS_MAX,
     NODES_MAX,
+    DepartmentStatus,
     Host,
     KeyState,
     Member,
@@ -66,11 +68,12 @@ from ledger.genesis import (
     EnrolledDepartment,
     ResidentNumber,
     SignedEnrolment,
+    Title,
     open_enrolment,
     parse_enrolment_file,
 )
 from ledger.signatures import check_public_key
-from ledger.translations import to_translations
+from ledger.translations import Translations, check_order, to_translations
 from ledger.types import Hash, Identifier, Natural, NodeId, PublicKey
 
 NodeIds = Annotated[tuple[NodeId, ...], Meta(max_length=NODES_MAX)]
@@ -86,10 +89,16 @@ class SuspendDepartment(Format, frozen=True, tag=2):
     """Action that suspends a department.
 
     Until it is resumed, it may not vote, approve or request grants, or release or receive data. It
-    may still refuse, suspend and revoke grants.
+    may still refuse, suspend and revoke grants. A suspended department can be suspended again, to
+    change `keep_access_log`.
+
+    Attributes:
+        keep_access_log: Whether it goes on serving My data, as after a merger. Otherwise it gets no
+            resident's ID token.
     """
 
     department: Identifier
+    keep_access_log: bool = False
 
 
 class ResumeDepartment(Format, frozen=True, tag=3):
@@ -99,9 +108,15 @@ class ResumeDepartment(Format, frozen=True, tag=3):
 
 
 class RetireDepartment(Format, frozen=True, tag=4):
-    """Action that permanently removes a department, its nodes and, if it runs it, the portal."""
+    """Action that permanently removes a department, its nodes and, if it runs it, the portal.
+
+    Attributes:
+        abandon_evidence: The proposer's statement that it accepts the loss of evidence whose
+            retention has not ended. Nodes require it for such a proposal. The contract ignores it.
+    """
 
     department: Identifier
+    abandon_evidence: bool = False
 
 
 class AdmitNode(Format, frozen=True, tag=5):
@@ -225,6 +240,17 @@ class SetResidentNumber(Format, frozen=True, tag=16):
     resident_number: ResidentNumber
 
 
+class RenameDepartment(Format, frozen=True, tag=17):
+    """Action that replaces a department's title and all its translations. Its name stays."""
+
+    department: Identifier
+    title: Title
+    translations: Translations = ()
+
+    def __post_init__(self) -> None:
+        check_order(self.translations)
+
+
 Action = (
     AdmitDepartment
     | SuspendDepartment
@@ -242,6 +268,7 @@ Action = (
     | RemoveIssuer
     | RemoveCoApprover
     | SetResidentNumber
+    | RenameDepartment
 )
 
 
@@ -275,6 +302,7 @@ ACTIONS: dict[type[Action], ActionRule] = {
     RemoveIssuer: ActionRule("remove-issuer", "key-threshold-percent"),
     RemoveCoApprover: ActionRule("remove-co-approver", "department-threshold-percent"),
     SetResidentNumber: ActionRule("set-resident-number", "setting-threshold-percent"),
+    RenameDepartment: ActionRule("rename-department", "department-threshold-percent"),
 }
 """All governance actions."""
 
@@ -300,6 +328,8 @@ def _parse_field(name: str, value: Any) -> Any:
         return parse_enrolment_file(msgspec.json.encode(value)).signed()
     if name == "issuer":
         return issuer_from_json(value)
+    if name == "translations":
+        return to_translations(value)
     if name == "resident_number":
         translations = to_translations(value["translations"])
         return ResidentNumber(value["title"], tuple(value["patterns"]), translations)
@@ -337,11 +367,13 @@ def execute_action(context: Context, action: Action) -> Refusal | None:
         case AdmitDepartment():
             return _admit_department(context, action)
         case SuspendDepartment():
-            return _suspend(context, action.department)
+            return _suspend(context, action)
         case ResumeDepartment():
             return _resume(context, action.department)
         case RetireDepartment():
             return _retire_department(context, action.department)
+        case RenameDepartment():
+            return _rename(context, action)
         case AdmitNode():
             return _admit_node(context, action)
         case RetireNode():
@@ -383,22 +415,24 @@ def _admit_department(context: Context, action: AdmitDepartment) -> Refusal | No
         return Refusal("department-exists", name)
     if len(get_active_departments(context.state)) >= DEPARTMENTS_MAX:
         return Refusal("limit-reached", f"there are already {DEPARTMENTS_MAX} active departments")
-    _put_member(context, name, Member(enrolled.title, "active", (), (), context.height))
+    admitted = Member(
+        enrolled.title, "active", (), (), context.height, translations=enrolled.translations
+    )
+    _put_member(context, name, admitted)
     _set_active(context, name, active=True)
     return _enrol(context, enrolled)
 
 
-def _suspend(context: Context, name: str) -> Refusal | None:
+def _suspend(context: Context, action: SuspendDepartment) -> Refusal | None:
+    name = action.department
     current = _get_unretired_member(context, name)
     if isinstance(current, Refusal):
         return current
-    if current.status == "suspended":
+    if current.status == "suspended" and current.keeps_access_log == action.keep_access_log:
         return Refusal("nothing-to-change", f"{name} is suspended")
     if get_active_departments(context.state) == (name,):
         return Refusal("last-department", name)
-    changed = msgspec.structs.replace(current, status="suspended", changed_height=context.height)
-    _put_member(context, name, changed)
-    _set_active(context, name, active=False)
+    _set_status(context, name, "suspended", keeps_access_log=action.keep_access_log)
     return None
 
 
@@ -410,9 +444,7 @@ def _resume(context: Context, name: str) -> Refusal | None:
         return Refusal("nothing-to-change", f"{name} is active")
     if len(get_active_departments(context.state)) >= DEPARTMENTS_MAX:
         return Refusal("limit-reached", f"there are already {DEPARTMENTS_MAX} active departments")
-    changed = msgspec.structs.replace(current, status="active", changed_height=context.height)
-    _put_member(context, name, changed)
-    _set_active(context, name, active=True)
+    _set_status(context, name, "active")
     return None
 
 
@@ -429,12 +461,31 @@ def _retire_department(context: Context, name: str) -> Refusal | None:
         _mark_node_retired(context, node_id)
     if issuers.get_portal(context.state).department == name:
         issuers.remove_portal(context)
-    updated = _get_unretired_member(context, name)
-    assert isinstance(updated, Member)
-    changed = msgspec.structs.replace(updated, status="retired", changed_height=context.height)
-    _put_member(context, name, changed)
-    _set_active(context, name, active=False)
+    _set_status(context, name, "retired")
     return None
+
+
+def _rename(context: Context, action: RenameDepartment) -> Refusal | None:
+    current = _get_unretired_member(context, action.department)
+    if isinstance(current, Refusal):
+        return current
+    renamed = msgspec.structs.replace(current, title=action.title, translations=action.translations)
+    if renamed == current:
+        return Refusal("nothing-to-change", f"{action.department} already has this title")
+    _put_member(context, action.department, renamed)
+    return None
+
+
+def _set_status(
+    context: Context, name: str, status: DepartmentStatus, *, keeps_access_log: bool = False
+) -> None:
+    current = get_member(context.state, name)
+    assert current is not None
+    changed = msgspec.structs.replace(
+        current, status=status, changed_height=context.height, keeps_access_log=keeps_access_log
+    )
+    _put_member(context, name, changed)
+    _set_active(context, name, active=status == "active")
 
 
 def _get_unretired_member(context: Context, name: str) -> Member | Refusal:
@@ -681,7 +732,7 @@ def _verify_enrolment(context: Context, signed: SignedEnrolment) -> EnrolledDepa
 
 
 def _enrol(context: Context, enrolled: EnrolledDepartment) -> Refusal | None:
-    """Add an enrolment's title, keys and nodes to a department in the state."""
+    """Add an enrolment's keys and nodes to a department in the state."""
     name = enrolled.department
     for new_key in enrolled.record_keys:
         refusal = add_key(context, name, new_key.key, new_key.holder)
@@ -708,11 +759,7 @@ def _enrol(context: Context, enrolled: EnrolledDepartment) -> Refusal | None:
         if refusal is not None:
             return refusal
     changed = msgspec.structs.replace(
-        owner,
-        title=enrolled.title,
-        translations=enrolled.translations,
-        nodes=owner.nodes + added,
-        recovery_key=recovery_key or owner.recovery_key,
+        owner, nodes=owner.nodes + added, recovery_key=recovery_key or owner.recovery_key
     )
     _put_member(context, name, changed)
     context.state.put(NODES, encode(tuple(sorted(active_nodes + added))))

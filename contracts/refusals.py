@@ -45,9 +45,10 @@ REFUSALS: dict[str, ErrorCode] = {
         "Ask the other departments to resume it: `concordat consortium status`.",
     ),
     "department-retired": Denied(
-        "The department has left the consortium permanently.",
-        "Rejoin under a different name. If the department was a co-approver, ask the publisher "
-        "to choose another one.",
+        "The department has left the consortium permanently, and its datasets and grants have "
+        "ended with it.",
+        "Do not try again. Request the data from the department that took over its tasks. If it "
+        "was a co-approver, ask the publisher to choose another one.",
     ),
     "unknown-key": Failure(
         "The key is not an active record key of the department.",

@@ -28,7 +28,7 @@ from contracts import (
     writes,
 )
 from contracts.refusals import Refusal
-from contracts.state import Context
+from contracts.state import Context, View
 from ledger.codec import Decoder, Format
 from ledger.errors import InvalidText, Malformed
 from ledger.records import HEADER_BYTES_MAX, RecordHeader
@@ -46,6 +46,8 @@ class Contract:
         attachment_type: The required attachment: "document", "items" or None.
         while_suspended: Whether a suspended department may submit this kind, because it only ends
             something or settles an earlier exchange.
+        for_access_log: Returns whether a body is needed to serve My data. A suspended department
+            whose access log stays in service may submit such a record too.
         by_host: Whether the key held by a department's host may sign this kind.
         attempts_max: Maximum number of such records that one block evaluates per department, or
             None for kinds that are cheap to refuse.
@@ -61,6 +63,7 @@ class Contract:
     attempts_max: int | None = None
     since: int = 1
     previous: "Contract | None" = None
+    for_access_log: Callable[[View, Any], bool] | None = None
 
 
 def _contract(
@@ -69,11 +72,43 @@ def _contract(
     attachment_type: str | None = None,
     *,
     while_suspended: bool = False,
+    for_access_log: Callable[[View, Any], bool] | None = None,
     by_host: bool = True,
     attempts_max: int | None = None,
 ) -> Contract:
     body: Decoder[Any] = Decoder(body_type, what=body_type.__name__, bytes_max=HEADER_BYTES_MAX)
-    return Contract(body, execute, attachment_type, while_suspended, by_host, attempts_max)
+    return Contract(
+        body,
+        execute,
+        attachment_type,
+        while_suspended,
+        by_host,
+        attempts_max,
+        for_access_log=for_access_log,
+    )
+
+
+def _is_host_key(_view: View, body: keys.KeyAdd) -> bool:
+    return body.host is not None
+
+
+def _is_access_log_offer(_view: View, body: catalogue.DatasetOffer) -> bool:
+    return body.name == catalogue.ACCESS_LOG_DATASET
+
+
+def _has_only_portal_grants(view: View, body: Format) -> bool:
+    for grant_id in list_grant_ids(body):
+        grant = grants.get_grant(view, grant_id)
+        if grant is None or not grants.is_portal_request(view, grant.consumer, grant.request):
+            return False
+    return True
+
+
+def _approves_portal_request(view: View, body: grants.GrantApprove) -> bool:
+    grant = grants.get_grant(view, body.grant_id)
+    if grant is None:
+        return False
+    return grants.is_portal_request(view, grant.consumer, grant.latest_request)
 
 
 CONTRACTS: Mapping[str, Contract] = {
@@ -87,7 +122,7 @@ CONTRACTS: Mapping[str, Contract] = {
         attempts_max=governance.ATTEMPTS_MAX,
     ),
     "consortium.withdraw": _contract(governance.Withdraw, governance.withdraw, by_host=False),
-    "key.add": _contract(keys.KeyAdd, keys.add, by_host=False),
+    "key.add": _contract(keys.KeyAdd, keys.add, for_access_log=_is_host_key, by_host=False),
     "key.recover": _contract(keys.KeyRecover, keys.recover, while_suspended=True),
     "key.revoke": _contract(keys.KeyRevoke, keys.revoke, while_suspended=True, by_host=False),
     "node.supports": _contract(
@@ -100,7 +135,12 @@ CONTRACTS: Mapping[str, Contract] = {
     "document.publish": _contract(
         shared_documents.DocumentPublish, shared_documents.publish, "document"
     ),
-    "dataset.publish": _contract(catalogue.DatasetOffer, dataset_lifecycle.publish, "document"),
+    "dataset.publish": _contract(
+        catalogue.DatasetOffer,
+        dataset_lifecycle.publish,
+        "document",
+        for_access_log=_is_access_log_offer,
+    ),
     "dataset.change": _contract(catalogue.DatasetOffer, dataset_lifecycle.change, "document"),
     "dataset.withdraw": _contract(
         catalogue.DatasetWithdraw, dataset_lifecycle.withdraw, while_suspended=True
@@ -110,11 +150,15 @@ CONTRACTS: Mapping[str, Contract] = {
     "grant.accept": _contract(grants.GrantAccept, grant_lifecycle.accept),
     "grant.ask": _contract(grants.GrantReply, grant_lifecycle.ask),
     "grant.answer": _contract(grants.GrantReply, grant_lifecycle.answer),
-    "grant.approve": _contract(grants.GrantApprove, grant_lifecycle.approve),
+    "grant.approve": _contract(
+        grants.GrantApprove, grant_lifecycle.approve, for_access_log=_approves_portal_request
+    ),
     "grant.refuse": _contract(grants.GrantReply, grant_lifecycle.refuse, while_suspended=True),
     "grant.retract": _contract(grants.GrantReply, grant_lifecycle.retract, while_suspended=True),
     "grant.suspend": _contract(grants.GrantDecision, grant_lifecycle.suspend, while_suspended=True),
-    "grant.resume": _contract(grants.GrantDecision, grant_lifecycle.resume),
+    "grant.resume": _contract(
+        grants.GrantDecision, grant_lifecycle.resume, for_access_log=_has_only_portal_grants
+    ),
     "grant.revoke": _contract(grants.GrantDecision, grant_lifecycle.revoke, while_suspended=True),
     "grant.withdraw": _contract(
         grants.GrantDecision, grant_lifecycle.withdraw, while_suspended=True
@@ -131,7 +175,9 @@ CONTRACTS: Mapping[str, Contract] = {
     "emergency.start": _contract(emergencies.EmergencyStart, emergencies.start),
     "emergency.confirm": _contract(emergencies.EmergencyConfirm, emergencies.confirm),
     "emergency.review": _contract(emergencies.EmergencyReview, emergencies.review),
-    "subjects.key": _contract(subjects.SubjectsKey, subjects.begin_epoch),
+    "subjects.key": _contract(
+        subjects.SubjectsKey, subjects.begin_epoch, for_access_log=_has_only_portal_grants
+    ),
     "subjects.index": _contract(
         usage_index.SubjectsIndex, usage_index.publish, while_suspended=True
     ),
@@ -144,7 +190,12 @@ CONTRACTS: Mapping[str, Contract] = {
     "retention.destroyed": _contract(
         retention.RetentionDestroyed, retention.record_destruction, while_suspended=True
     ),
-    "exchange.receipts": _contract(exchanges.Receipts, exchanges.record_receipts, "items"),
+    "exchange.receipts": _contract(
+        exchanges.Receipts,
+        exchanges.record_receipts,
+        "items",
+        for_access_log=_has_only_portal_grants,
+    ),
     "exchange.acknowledgements": _contract(
         exchanges.Acknowledgements, exchanges.record_acknowledgements, "items", while_suspended=True
     ),

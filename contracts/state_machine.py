@@ -17,6 +17,7 @@ import msgspec
 from contracts.consortium import (
     RULES_SUPPORTED,
     SETTINGS,
+    Member,
     UnsupportedRules,
     check_department_active,
     department_of_key,
@@ -327,9 +328,11 @@ class BlockExecution:
         contract = get_contract(header.kind, rules=self.rules)
         if contract is None:
             return Refusal("unknown-kind", header.kind)
-        if inactive is not None and not contract.while_suspended:
-            return inactive
         assert author is not None, "its key is active"
+        if inactive is not None and not self._may_write_suspended(
+            contract, author, bytes(header.body)
+        ):
+            return inactive
         if author.host is not None and author.host.key == header.key:
             host_refusal = self._check_host_key(
                 header, author.host.department, by_host=contract.by_host
@@ -376,13 +379,26 @@ class BlockExecution:
             )
         return refusal
 
-    def find_author_refusal(self, kind: str, department: str) -> Refusal | None:
-        """Return a refusal if a department's status bars it from writing records of this kind."""
+    def find_author_refusal(self, kind: str, body: Format, department: str) -> Refusal | None:
+        """Return a refusal if a department's status bars it from writing this record."""
         contract = get_contract(kind, rules=self.rules)
         assert contract is not None, "callers pass only registered kinds"
-        inactive = check_department_active(self._state, department)
-        is_suspended = inactive is not None and inactive.code == "department-suspended"
-        return None if is_suspended and contract.while_suspended else inactive
+        author = get_member(self._state, department)
+        if author is None or author.status != "suspended":
+            return check_department_active(self._state, department)
+        if self._may_write_suspended(contract, author, encode(body)):
+            return None
+        return check_department_active(self._state, department)
+
+    def _may_write_suspended(self, contract: Contract, author: Member, body: bytes) -> bool:
+        if contract.while_suspended:
+            return True
+        if not author.keeps_access_log or contract.for_access_log is None:
+            return False
+        try:
+            return contract.for_access_log(self._state, contract.body.decode(body))
+        except Malformed:
+            return False
 
     def dry_run(
         self, kind: str, body: Any, *, department: str, actor: str, items: int

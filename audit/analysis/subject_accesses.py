@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple
 
 from audit.mirror import Mirror
 from contracts.catalogue import parse_dataset
-from contracts.consortium import get_key_host
+from contracts.consortium import get_key_host, is_retired
 from contracts.coverage import find_uncovered, is_searched
 from contracts.grants import Grant, get_subject_tag_key, parse_grant, serves_my_data
 from contracts.periods import Period, get_cutoff_ms, get_provider_periods
@@ -110,6 +110,7 @@ class ProviderResult:
         expired_until_ms: Accesses before this time may have expired. 0 if none has.
         gaps: Why accesses may be missing. Empty if its part is complete.
         is_finding: Whether its response is false, or its index is disputed.
+        is_retired: Whether it has left the consortium, and will never answer.
     """
 
     provider: str
@@ -118,6 +119,7 @@ class ProviderResult:
     gaps: list[str] = field(default_factory=list)
     is_finding: bool = False
     expired_until_ms: int = 0
+    is_retired: bool = False
 
 
 def list_retained_periods(mirror: Mirror) -> dict[str, list[int]]:
@@ -202,6 +204,7 @@ class SubjectAudit:
                 name,
                 False,
                 gaps=["its accesses are missing"] if retained.get(name) else [],
+                is_retired=is_retired(self._view, name),
             )
             for name in sorted(providers - {each.provider for each in self._coverage})
         ]

@@ -14,6 +14,7 @@ from contracts.admin_events import AdminEvent
 from contracts.calendars import get_calendar
 from contracts.catalogue import Dataset, parse_dataset
 from contracts.consortium import parse_member
+from contracts.dataset_lifecycle import is_offered
 from contracts.emergencies import EmergencyStart
 from contracts.exchanges import (
     Acknowledgement,
@@ -416,7 +417,7 @@ class TableWriter:
             elif key.startswith(b"dataset/"):
                 dataset = parse_dataset(value)
                 published_ms = self._published[dataset.publisher, dataset.offer.name]
-                self._rows["datasets"].append(_dataset_row(dataset, published_ms))
+                self._rows["datasets"].append(_dataset_row(state, dataset, published_ms))
                 name = f"{dataset.publisher}/{dataset.offer.name}"
                 self._add_translations("dataset", name, dataset.translations)
             elif key.startswith(b"department/"):
@@ -577,14 +578,14 @@ def _write_row(record_id: str, body: WriteRequest | WriteOutcome, time_ms: int) 
     return (record_id, time_ms, *ids, write.operation, write.application, *result)
 
 
-def _dataset_row(dataset: Dataset, published_ms: int) -> Row:
+def _dataset_row(state: View, dataset: Dataset, published_ms: int) -> Row:
     return (
         f"{dataset.publisher}/{dataset.offer.name}",
         dataset.title,
         dataset.offer.classification,
         dataset.offer.sharing,
         ",".join(column for column, _ in dataset.fields),
-        dataset.status,
+        "offered" if is_offered(state, dataset) else "withdrawn",
         dataset.version,
         dataset.offer.authoritative,
         dataset.subject_field,

@@ -235,6 +235,8 @@ def _fetch_accesses(
 
 
 def _describe(coverage: ProviderResult, dataset: str | None, uncovered: Iterable[str]) -> str:
+    if coverage.is_retired and coverage.gaps:
+        return f"{coverage.provider}: retired permanently, so its accesses can no longer be listed."
     if not coverage.answered:
         unused = "" if coverage.gaps else ", but the ledger shows no retained access to its data"
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."

@@ -22,7 +22,7 @@ from cli.prompts import confirm_on_terminal
 from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
-from common.click_types import ExistingFile
+from common.click_types import ExistingFile, translation_option
 from common.founding import describe_fault_tolerance
 from common.i18n import Language
 from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
@@ -32,7 +32,7 @@ from common.number_declaration import (
     patterns_option,
     translations_option,
 )
-from common.terms.proposals import list_action_rows
+from common.terms.proposals import describe_retained_evidence, list_action_rows
 from common.text_files import read_text_file
 from contracts.issuers import Issuer, issuer_from_json
 from contracts.membership import (
@@ -53,6 +53,7 @@ ReasonOption = click.option("--reason", required=True, help="The reason; visible
     sections={
         "Departments": (
             "admit-department",
+            "rename-department",
             "suspend-department",
             "resume-department",
             "retire-department",
@@ -105,6 +106,15 @@ def _warn_of_ended_consents(issuers: list[str], *, subject: str = "this proposal
         )
 
 
+def _warn_voter(proposal: dict[str, Any], *, subject: str = "this proposal") -> None:
+    """Print a warning for each thing that an open proposal would end permanently."""
+    _warn_of_ended_consents(proposal["ends_consents_of"], subject=subject)
+    if evidence := proposal["retained_evidence"]:
+        name = proposal["action"]["department"]
+        text = describe_retained_evidence(Language("en"), name, **evidence)
+        error_console.print(f"warning: {text}", markup=False)
+
+
 def _print_proposal_status(client: Client, proposal_id: str) -> None:
     """Print a proposal's status and, if it is still open, how to vote on it."""
     try:
@@ -134,16 +144,45 @@ def admit_department(writer: Writer, enrolment: Path, reason: str) -> None:
     _propose(writer, reason, "admit-department", enrolment=_read_json(enrolment))
 
 
-@propose.command("suspend-department")
+@propose.command("rename-department")
 @click.argument("department")
+@click.argument("title")
+@translation_option
 @ReasonOption
 @governance_command
-def suspend_department(writer: Writer, department: str, reason: str) -> None:
+def rename_department(
+    writer: Writer, department: str, title: str, translations: Translations, reason: str
+) -> None:
+    """Change the title of DEPARTMENT. Its ID stays.
+
+    The translations that you give replace all earlier ones.
+
+    \b
+    concordat consortium propose rename-department housing "Housing Office" \\
+        --translation de=Wohnungsamt --reason "council decision 12"
+    """
+    arguments = {"department": department, "title": title, "translations": dict(translations)}
+    _propose(writer, reason, "rename-department", **arguments)
+
+
+@propose.command("suspend-department")
+@click.argument("department")
+@click.option(
+    "--keep-access-log",
+    is_flag=True,
+    help="It goes on serving My data, as after a merger. Never use this after a break-in.",
+)
+@ReasonOption
+@governance_command
+def suspend_department(writer: Writer, department: str, keep_access_log: bool, reason: str) -> None:
     """Suspend DEPARTMENT.
 
     It can still end grants and settle earlier exchanges, but cannot request or provide data.
+    Without --keep-access-log, the portal sends it no resident's ID token, so My data lacks its
+    accesses. To change this for a suspended department, propose its suspension again.
     """
-    _propose(writer, reason, "suspend-department", department=department)
+    arguments = {"department": department, "keep_access_log": keep_access_log}
+    _propose(writer, reason, "suspend-department", **arguments)
 
 
 @propose.command("resume-department")
@@ -157,15 +196,24 @@ def resume_department(writer: Writer, department: str, reason: str) -> None:
 
 @propose.command("retire-department")
 @click.argument("department")
+@click.option(
+    "--abandon-evidence",
+    is_flag=True,
+    help="Retire it although the retention of its evidence has not ended.",
+)
 @ReasonOption
 @governance_command
-def retire_department(writer: Writer, department: str, reason: str) -> None:
+def retire_department(writer: Writer, department: str, abandon_evidence: bool, reason: str) -> None:
     """Permanently retire DEPARTMENT and its nodes.
+
+    Its datasets and grants end, and neither residents nor auditors can get its access log any more.
+    Use --dry-run to see until when its evidence is retained.
 
     If it is the portal, all identity providers are removed, and every consent ends permanently.
     """
     _warn_proposer(writer.client, RetireDepartment(department))
-    _propose(writer, reason, "retire-department", department=department)
+    arguments = {"department": department, "abandon_evidence": abandon_evidence}
+    _propose(writer, reason, "retire-department", **arguments)
 
 
 @propose.command("admit-node")
@@ -436,7 +484,7 @@ def vote(writer: Writer, proposal: str, ballot: str) -> None:
         details = writer.client.get(f"/v1/proposals/{proposal_id}", consistent=True)
         if writer.output.is_table:
             _print_proposal(writer.client, details)
-        _warn_of_ended_consents(details["ends_consents_of"])
+        _warn_voter(details)
     if writer.output.is_table and not writer.dry_run:
         confirm_on_terminal(f"Vote {ballot}?")
     result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
@@ -506,7 +554,7 @@ def status(
     if proposal is not None:
         details = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
         output.result(details, lambda: _print_proposal(client, details))
-        _warn_of_ended_consents(details["ends_consents_of"])
+        _warn_voter(details)
         return
     consortium = client.get("/v1/consortium")
     proposals = list(client.pages("/v1/proposals", status=None if include_closed else "open"))
@@ -539,7 +587,7 @@ def _print_status(
     )
     for entry in proposals:
         subject = f"proposal {entry['proposal_id'][:16]}"
-        _warn_of_ended_consents(entry["ends_consents_of"], subject=subject)
+        _warn_voter(entry, subject=subject)
 
 
 def _print_consortium(consortium: dict[str, Any]) -> None:
@@ -547,7 +595,7 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
         (
             entry["department"],
             entry["title"],
-            entry["status"],
+            entry["status"] + (", access log in service" if entry["keeps_access_log"] else ""),
             [key[:16] for key in entry["record_keys"]],
             _describe_nodes(entry),
         )
@@ -629,6 +677,8 @@ def _summarize_action(action: dict[str, Any]) -> str:
             )
         elif name == "resident_number":
             arguments.append(_summarize_number(value))
+        elif name == "translations":
+            arguments += [f"{tag}={title}" for tag, title in value.items()]
         elif name == "issuer":
             arguments += [f"{key}={setting}" for key, setting in value.items() if setting]
         elif isinstance(value, bool):

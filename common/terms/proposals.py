@@ -11,6 +11,8 @@ LABELS = {
     "department": N_("Department"),
     "title": N_("Title"),
     "translations": N_("Title"),
+    "keep_access_log": N_("Its access log stays in service"),
+    "abandon_evidence": N_("Abandons retained evidence"),
     "fingerprint": N_("Fingerprint"),
     "rpc_address": N_("Peer address"),
     "node_id": N_("Node ID"),
@@ -51,6 +53,19 @@ def format_setting(_: Language, name: str, value: int) -> str:
     return _.format_exact_duration(value) if name.endswith("-ms") else _.format_number(value)
 
 
+def describe_retained_evidence(
+    _: Language, department: str, *, until_ms: int, has_legal_hold: bool
+) -> str:
+    """Tell voters what retiring a department would cost (`contracts.retained_evidence`)."""
+    values = {"who": department, "time": _.format_boundary(until_ms, is_end=True)}
+    retention = (
+        _("%(who)s holds evidence of accesses that must be retained until %(time)s.") % values
+    )
+    hold = [_("A legal hold keeps some of it beyond that time.")] if has_legal_hold else []
+    loss = _("After its retirement, neither residents nor auditors can get its access log.")
+    return " ".join([retention, *hold, loss])
+
+
 def list_action_rows(
     _: Language, action: Mapping[str, Any], consortium: Mapping[str, Any] | None
 ) -> list[Row]:
@@ -76,6 +91,10 @@ def _find_replaced(action: Mapping[str, Any], consortium: Mapping[str, Any]) -> 
     match action:
         case {"action": "change-setting", "name": name}:
             return {"value": consortium["settings"].get(name)}
+        case {"action": "rename-department", "department": name}:
+            for member in consortium["departments"]:
+                if member["department"] == name:
+                    return {"title": member["title"], "translations": member["translations"]}
         case {"action": "set-resident-number"} if consortium["resident_number"]:
             return {"resident_number": consortium["resident_number"]}
         case {"action": "add-issuer", "issuer": {"url": url}}:

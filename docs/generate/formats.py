@@ -19,7 +19,7 @@ import msgspec
 
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
-from contracts.registry import CONTRACTS
+from contracts.registry import CONTRACTS, Contract
 from docs.generate.markdown import code, table
 from ledger import store_keys
 from ledger.codec import Decoder
@@ -270,6 +270,12 @@ def _format_limit(value: float) -> str:
     return "2⁶³ − 1" if value == 2**63 - 1 else f"{value:,}"
 
 
+def _describe_suspension(contract: Contract) -> str:
+    if contract.for_access_log is not None:
+        return "only to serve its access log, if that stays in service"
+    return "yes" if contract.while_suspended else "no"
+
+
 def record_kinds_table() -> str:
     """Return the table of record kinds with their body and attachment types."""
     rows = (
@@ -277,7 +283,7 @@ def record_kinds_table() -> str:
             code(kind),
             _link(contract.body._decoder.type),
             contract.attachment_type or "none",
-            "yes" if contract.while_suspended else "no",
+            _describe_suspension(contract),
         )
         for kind, contract in CONTRACTS.items()
     )

@@ -45,7 +45,13 @@ from node.admin.backup_key import (
     BackupKey,
     load_backup_key,
 )
-from node.admin.init import check_host_port, check_names, enrol
+from node.admin.init import (
+    check_host_port,
+    check_names,
+    enrol,
+    enrol_hosted_member,
+    write_hosted_files,
+)
 from node.admin.ledger_copy import NOT_REQUESTED, SUFFIX, CopyDirectory, CopyOutcome, install_copy
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import (
@@ -60,7 +66,7 @@ from node.admin.store_snapshot import (
     remove_path,
     take_snapshot,
 )
-from node.config import Config, load_config
+from node.config import Config, NodeSection, load_config
 from node.errors import (
     BackupDamaged,
     BackupNewer,
@@ -554,6 +560,56 @@ def _enrol_restored_node(
     write_atomically(enrolment_path(config.base, department), enrolment.to_json())
     text = backup.files[backup.config]
     return enrolment, update_rpc_address(config, text, old_address=old_address, address=address)
+
+
+def host_from_backup(
+    file: BinaryIO, key: RecoveryKey, directory: Path, *, host: Config
+) -> tuple[Backup, Path]:
+    """Create the directory of a member that `host` will host, from that member's backup.
+
+    It gets the vault, the tokens and the officials' names, but neither the old configuration nor
+    the credentials of sources. Nothing is overwritten, and a failure leaves nothing behind.
+
+    Returns:
+        The backup, and the path of the file that the department submits with `add-key`.
+
+    Raises:
+        BackupInvalid: See `read_backup`.
+        ConfigInvalid: The backup is the host's own, or of another ledger.
+        IdentityInvalid: `directory` already exists.
+        Unavailable: A file cannot be written.
+    """
+    authenticated = AuthenticatedFile(file, key)
+    backup = _parse_backup(authenticated)
+    genesis = load_genesis(host.path(host.node.genesis))
+    if backup.department == host.node.department:
+        raise ConfigInvalid(
+            f"this backup belongs to the host, {backup.department}",
+            remedy="Pass the backup of the department that it will host.",
+        )
+    if read_ledger_id(backup) not in (None, *genesis.ledger_ids):
+        raise ConfigInvalid(
+            f"this backup of {backup.department} belongs to another ledger",
+            remedy="Pass the backup of a member of this consortium.",
+        )
+    _check_destinations([directory], directory, outside=False)
+    old = _load_backup_config(backup, directory).node
+    new = NodeSection(backup.department)
+    kept = {old.tokens: new.tokens, f"{old.spool}/{PEOPLE_FILE}": f"{new.spool}/{PEOPLE_FILE}"}
+    with _creating_paths([directory]):
+        _extract_vault(authenticated, directory / new.spool)
+        for old_name, new_name in kept.items():
+            if (content := backup.files.get(os.path.normpath(old_name))) is not None:
+                write_atomically(directory / new_name, content, mode=0o600)
+        token = find_pkcs11_token(host.path(host.node.keys))
+        keep = {"secret": backup.secret}
+        identity = create_identity(directory / new.keys, keep=keep, token=token)
+        if backup.vault_bytes:
+            _verify_vault(directory / new.spool / "vault", identity, system_time_ms())
+        enrolment = enrol_hosted_member(
+            identity, ledger_id=genesis.ledger_id, department=backup.department
+        )
+        return backup, write_hosted_files(directory, enrolment, genesis, host=host)
 
 
 def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:

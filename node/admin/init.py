@@ -309,6 +309,17 @@ def _sign_enrolment(
     return file
 
 
+def enrol_hosted_member(identity: Identity, *, ledger_id: bytes, department: str) -> EnrolmentFile:
+    """Create the enrolment that marks a member's directory as hosted. Nobody has to propose it."""
+    enrolled = EnrolledDepartment(
+        department=department,
+        title=department,  # the ledger keeps a member's title
+        record_keys=(RecordKey(identity.record_key, "the host"),),
+        nodes=(),
+    )
+    return _sign_enrolment(enrolled, ledger_id, lambda text: (identity.sign_record(text),))
+
+
 def enrol_without_node(
     directory: Path,
     *,
@@ -370,8 +381,8 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
         raise ConfigInvalid(
             f"{department} has enrolled with a node of its own",
             remedy=(
-                "It must enrol without a node: `concordat-node enrol`, with --recover if it is "
-                "already a member."
+                "A new department must enrol without a node: `concordat-node enrol`. For a "
+                "member, pass its backup and --from-backup."
             ),
         )
     genesis = load_genesis(host.path(host.node.genesis))
@@ -385,6 +396,14 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
         raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
     make_directory(directory)
     create_identity(directory / "keys", token=find_pkcs11_token(host.path(host.node.keys)))
+    return write_hosted_files(directory, enrolment, genesis, host=host)
+
+
+def write_hosted_files(
+    directory: Path, enrolment: EnrolmentFile, genesis: GenesisFile, *, host: Config
+) -> Path:
+    """Complete a hosted department's directory, which has keys. Returns the file for `add-key`."""
+    department = enrolment.enrolment.department.department
     key = build_record_key_fields(
         load_signer(directory / "keys" / "record.key"),
         ledger_id=genesis.ledger_id,
@@ -405,7 +424,8 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
         "http_settings": "",
         "node_settings": f"host_backup_key = {host_backup_key}\n",
     }
-    write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
+    config = CONFIG_TEMPLATE.format(department=department, **settings)
+    write_atomically(directory / "node.toml", config.encode())
     return directory / "record-key.json"
 
 

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
 
@@ -15,8 +15,9 @@ from common.click_options import add_options
 from common.click_types import ExistingFile, translation_option
 from contracts.consortium import genesis_state
 from ledger.errors import WrongFileKind
-from ledger.genesis import GenesisFile, parse_enrolment_file
+from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
+from node.admin.age import MAGIC
 from node.admin.commands.keys import write_record_key
 from node.admin.commands.options import (
     config_option,
@@ -284,31 +285,36 @@ def enrol(
 
 
 @click.command()
-@click.argument("enrolment", type=ExistingFile)
+@click.argument("file", type=ExistingFile)
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@click.option(
+    "--from-backup",
+    is_flag=True,
+    help="FILE is a member's backup. Prompts for the recovery key that protects it.",
+)
 @config_option
 @handle_errors
-def host(enrolment: Path, directory: Path, config_path: Path) -> None:
+def host(file: Path, directory: Path, from_backup: bool, config_path: Path) -> None:
     """Set up a department that this node will host.
 
-    Its files are created in DIRECTORY. ENROLMENT is the file that the department created with
+    Its files are created in DIRECTORY. FILE is the enrolment that the department created with
     `concordat-node enrol`. The directory gets keys, a `node.toml` for the department's sources, and
     the file with which the department authorizes this node to sign on its behalf.
+
+    With --from-backup, the directory also gets the vault and the tokens of a department that had
+    another node, as in a merger. Stop that node before the backup: whatever it records later is
+    lost. The configuration of its sources is not taken over.
 
     \b
     concordat-node host transport.enrolment.json \\
         /var/lib/concordat/hosted/transport
     """
-    hosted = parse_enrolment_file(enrolment.read_bytes())
-    config_path, directory = become_owner(config_path, directory)
-    config = load_config_as_owner(config_path)
-    key_file = init_hosted_department(directory, hosted, host=config)
-    name = hosted.enrolment.department.department
+    with file.open("rb") as stream:  # the node's user may be unable to open it
+        config_path, directory = become_owner(config_path, directory)
+        config = load_config_as_owner(config_path)
+        set_up = _host_from_backup if from_backup else _host_from_enrolment
+        name, key_file = set_up(stream, directory, config)
     report(f"directory:   {directory}", directory=directory, record_key_file=key_file)
-    report(
-        f"fingerprint: {hosted.fingerprint}  (compare it by telephone)",
-        fingerprint=hosted.fingerprint,
-    )
     click.echo(f"next:        send {key_file} to {name}, which submits it:")
     click.echo(
         f"             concordat consortium add-key {key_file.name} --host "
@@ -318,3 +324,28 @@ def host(enrolment: Path, directory: Path, config_path: Path) -> None:
     relative = os.path.relpath(directory.resolve(), config.base.resolve())  # both may be moved
     path = str(directory.resolve()) if relative.startswith("..") else relative
     click.echo(f"             [hosted_departments]\n             {name} = {json.dumps(path)}")
+
+
+def _host_from_enrolment(stream: BinaryIO, directory: Path, config: Config) -> tuple[str, Path]:
+    content = stream.read(GENESIS_FILE_BYTES_MAX + 1)
+    if content.startswith(MAGIC):
+        raise click.UsageError("FILE is a backup, so add --from-backup")
+    hosted = parse_enrolment_file(content)
+    key_file = init_hosted_department(directory, hosted, host=config)
+    report(
+        f"fingerprint: {hosted.fingerprint}  (compare it by telephone)",
+        fingerprint=hosted.fingerprint,
+    )
+    return hosted.enrolment.department.department, key_file
+
+
+def _host_from_backup(stream: BinaryIO, directory: Path, config: Config) -> tuple[str, Path]:
+    from node.admin.backup import host_from_backup
+
+    backup, key_file = host_from_backup(stream, read_recovery_key(), directory, host=config)
+    report(
+        f"restored:    the vault and tokens of {backup.department}, as of {backup.created_at}",
+        department=backup.department,
+        created_ms=backup.created_ms,
+    )
+    return backup.department, key_file

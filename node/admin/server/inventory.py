@@ -14,7 +14,8 @@ from shlex import quote
 
 from contracts import consortium
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
-from contracts.grants import find_grant_status_refusal
+from contracts.dataset_lifecycle import is_offered
+from contracts.grants import find_grant_usability_refusal
 from ledger.types import NodeId
 from node.admin.server.audit_log import LostChanges
 from node.errors import LocalizedText
@@ -148,8 +149,17 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
             yield _warn(text, remedy)
     for hosted in owner.hosted_departments:
         if consortium.is_retired(view, hosted.name):
+            text = LocalizedText("%(who)s is retired, but still set up here", who=hosted.name)
+            remedy = LocalizedText(
+                "Remove it from [hosted_departments], restart the node, and delete %(path)s.",
+                path=hosted.config.base,
+            )
+            yield _warn(text, remedy)
             continue
-        if consortium.department_of_key(view, hosted.signer.identity.record_key) != hosted.name:
+        key_owner = consortium.department_of_key(view, hosted.signer.identity.record_key)
+        refusal = consortium.check_access_log_in_service(view, hosted.name)
+        may_add_key = refusal is None or refusal.code != "department-suspended"
+        if key_owner != hosted.name and may_add_key:
             text = LocalizedText("%(who)s has not authorized this node's key", who=hosted.name)
             remedy = LocalizedText(
                 "Run `concordat-node record-key new --hosted-department %(who)s`. That department "
@@ -168,10 +178,10 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
 
 def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
     """Report offered datasets without a source, and services with another description file."""
-    missing = []
-    for dataset in department.node.view().datasets(department.name):
+    view, missing = department.node.view(), []
+    for dataset in view.datasets(department.name):
         name, offer = f"{department.name}/{dataset.offer.name}", dataset.offer
-        is_served = dataset.status == "offered" and offer.delivery == "nodes"
+        is_served = is_offered(view, dataset) and offer.delivery == "nodes"
         if not is_served or offer.name == ACCESS_LOG_DATASET:
             continue
         source = department.sources.for_dataset(offer.name)
@@ -210,8 +220,8 @@ def _check_applications(department: DepartmentContext) -> Iterator[HealthCheck]:
     granted: set[str] = set()
     for grant in view.iter_application_grants(department.name):
         dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-        is_served = dataset and dataset.status == "offered" and dataset.offer.delivery == "nodes"
-        if is_served and find_grant_status_refusal(grant, time_ms=now_ms) is None:
+        is_served = dataset is not None and dataset.offer.delivery == "nodes"
+        if is_served and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None:
             granted.update(grant.request.applications)
     missing = sorted(granted - department.tokens.list_applications())
     if missing:

@@ -14,6 +14,7 @@ import structlog
 
 from contracts import catalogue
 from contracts.catalogue import SourceField
+from contracts.dataset_lifecycle import is_offered
 from contracts.resident_number import get_patterns
 from contracts.state import View
 from node.alarms import Alarm
@@ -58,7 +59,7 @@ log = structlog.get_logger("concordat")
 def published_fields(view: View, publisher: str, name: str) -> tuple[SourceField, ...]:
     """Return the currently published fields of a dataset, or none if it is not published."""
     dataset = catalogue.get_dataset(view, publisher, name)
-    if dataset is None or dataset.status == "withdrawn":
+    if dataset is None or not is_offered(view, dataset):
         return ()
     return catalogue.source_fields(dataset, get_patterns(view))
 

@@ -4,6 +4,8 @@ Once governance approves a portal, each department with personal data publishes 
 portal's node requests a grant on it, and the department's node approves it, without involving a
 steward. A steward can revoke that grant like any other; data subjects then see that the department
 refuses, and a steward decides the portal's next request (`contracts.policy_pauses`).
+
+All of this continues for a suspended department whose access log stays in service.
 """
 
 from collections.abc import Iterator
@@ -13,7 +15,11 @@ import structlog
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, get_dataset, parse_dataset
-from contracts.consortium import get_active_departments, get_setting
+from contracts.consortium import (
+    check_access_log_in_service,
+    check_department_active,
+    get_setting,
+)
 from contracts.grants import Grant, GrantApprove, GrantRequest, get_grant
 from contracts.issuers import get_portal
 from contracts.limits import Limits
@@ -65,24 +71,25 @@ class PortalGrantManager:
         portal = get_portal(view).department
         if portal is None:
             return
-        active = get_active_departments(view)
-        if department not in active:
+        if check_access_log_in_service(view, department) is not None:
             return
         if get_dataset(view, department, ACCESS_LOG_DATASET) is None and self._has_personal_data():
             offer = DatasetOffer(ACCESS_LOG_DATASET, "personal", "conditional", True)
             await self._submit("dataset.publish", offer, document=encode(DESCRIPTION))
         list_key = consumer_grants_list(portal, department, ACCESS_LOG_DATASET)
         for grant in islice(iter_grants(self._node, list_key), RECENT_GRANTS_MAX):
-            if grant.status != "requested" or grant.pending is None:
+            if grant.status != "requested" or grant.pending is None or self._has_lapsed(grant):
                 continue
             # Under a deferred grant, people would not see who read their log.
             if grant.request.disclosure != "deferred" and not needs_steward(
                 self._node.view(), grant
             ):
                 await self._submit("grant.approve", GrantApprove(grant.grant_id, 1))
-        if department != portal:
+        if department != portal or check_department_active(view, portal) is not None:
             return
-        for provider in active:
+        for provider in view.read_members():
+            if check_access_log_in_service(view, provider) is not None:
+                continue
             dataset = get_dataset(view, provider, ACCESS_LOG_DATASET)
             if dataset is not None and dataset.status == "offered" and self._needs_grant(provider):
                 await self._submit("grant.request", self._build_request(view, provider))
@@ -97,9 +104,14 @@ class PortalGrantManager:
         grant = latest_portal_grant(self._node, self._author.department, provider)
         if grant is None:
             return True
+        if grant.status == "requested":
+            return self._has_lapsed(grant)
         renewal_ms = self._node.ledger_clock.now_ms() + RENEW_BEFORE_MS
-        is_renewable = grant.status not in (*MANUAL_STATUSES, "requested")
-        return is_renewable and grant.request.valid_until_ms <= renewal_ms
+        return grant.status not in MANUAL_STATUSES and grant.request.valid_until_ms <= renewal_ms
+
+    def _has_lapsed(self, grant: Grant) -> bool:
+        """Return True if a request can no longer be approved, as after a long suspension."""
+        return grant.request.valid_until_ms <= self._node.ledger_clock.now_ms()
 
     def _build_request(self, view: View, provider: str) -> GrantRequest:
         now_ms = self._node.ledger_clock.now_ms()

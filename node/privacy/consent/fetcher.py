@@ -22,7 +22,14 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from contracts.consents import Consent, get_consent
-from contracts.consortium import get_member, get_serving_department, is_retired, may_act_for
+from contracts.consortium import (
+    find_id_token_refusal,
+    get_member,
+    get_node,
+    get_serving_department,
+    is_retired,
+    may_act_for,
+)
 from contracts.state import consents_list
 from ledger import store_keys
 from ledger.codec import Decoder, Format, encode
@@ -394,6 +401,9 @@ class ConsentFetcher:
 
     def _load_copies(self, sender: NodeId, ids: Sequence[bytes]) -> tuple[ConsentCopy, ...]:
         view = self._node.view()
+        peer = get_node(view, sender)
+        if peer and (refusal := find_id_token_refusal(view, peer.department)) is not None:
+            raise RpcError(refusal.code, refusal.detail)  # a copy contains an ID token
         copies, size_bytes = [], 0
         for consent_id in ids:
             consent = get_consent(view, consent_id)

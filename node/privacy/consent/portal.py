@@ -10,10 +10,11 @@ from contracts.consents import (
     ConsentWithdraw,
     get_consent,
 )
+from contracts.consortium import find_id_token_refusal
 from contracts.grants import Grant, get_grant
 from ledger.codec import Format, encode
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
-from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.privacy.consent.fetcher import ConsentFetcher, MissingConsents
 from node.privacy.consent.messages import (
     CONSENT_STORE_METHOD,
@@ -72,6 +73,7 @@ class ConsentPortal:
         await self._fetcher.fetch_now()  # to know which consents this one replaces
         signed = SignedConsent(self._author.department, id_token, terms)
         stored, grant = await self._store.verify(signed)
+        raise_if_refused(find_id_token_refusal(self._node.view(), grant.request.provider))
         for department in dict.fromkeys((grant.request.provider, signed.portal)):
             try:
                 responses = await call_department(

@@ -24,6 +24,7 @@ from contracts.catalogue import (
     parse_description,
 )
 from contracts.consortium import Member, parse_member
+from contracts.dataset_lifecycle import is_offered
 from contracts.emergencies import EmergencyStart
 from contracts.governance import Proposal, parse_proposal
 from contracts.grants import Grant, GrantRequest, parse_grant
@@ -147,7 +148,7 @@ class LedgerView:
         datasets = self.datasets()
         for _, value in datasets.scan(datasets.prefix + after.encode()):
             dataset = datasets.parse(value)
-            if dataset.status == "offered":
+            if is_offered(self, dataset):
                 yield dataset
 
     def iter_application_grants(self, consumer: str) -> Iterator[Grant]:

@@ -18,8 +18,18 @@ from contracts.consortium import (
 )
 from contracts.governance import tally
 from contracts.issuers import get_issuers, get_portal
-from contracts.membership import ACTIONS, Action, action_from_json, list_deregistered_issuers
+from contracts.membership import (
+    ACTIONS,
+    Action,
+    AdmitNode,
+    RenameDepartment,
+    ReplaceNode,
+    RetireDepartment,
+    action_from_json,
+    list_deregistered_issuers,
+)
 from contracts.resident_number import get_resident_number
+from contracts.retained_evidence import find_retained_evidence
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import SignedEnrolment, open_enrolment
@@ -79,6 +89,7 @@ def list_members(view: LedgerView, voters: VoterSets) -> list[models.MemberView]
             title=parsed.title,
             translations=dict(parsed.translations),
             status=parsed.status,
+            keeps_access_log=parsed.keeps_access_log,
             nodes=[_node_view(view, node_id, role(node_id)) for node_id in parsed.nodes],
             record_keys=[record_key.hex() for record_key in parsed.record_keys],
             recovery_key=_hex(parsed.recovery_key),
@@ -144,6 +155,11 @@ def proposal_view(
     deregistered = list_deregistered_issuers(
         value.action, portal=get_portal(view).department, trusted=get_issuers(view)
     )
+    is_open = governance.is_open(value, time_ms=time_ms)
+    evidence = None
+    if is_open and isinstance(value.action, RetireDepartment):
+        name = value.action.department
+        evidence = find_retained_evidence(view.reader.get, view, name, time_ms=time_ms)
     return models.ProposalView(
         proposal_id=value.proposal_id.hex(),
         proposer=value.proposer,
@@ -165,7 +181,8 @@ def proposal_view(
         rejections=votes.rejections,
         needed=votes.needed,
         departments=votes.departments,
-        ends_consents_of=deregistered if governance.is_open(value, time_ms=time_ms) else [],
+        ends_consents_of=deregistered if is_open else [],
+        retained_evidence=models.RetainedEvidenceView(**evidence._asdict()) if evidence else None,
     )
 
 
@@ -174,6 +191,10 @@ def action_to_json(action: Action) -> dict[str, Any]:
     result: dict[str, Any] = {"action": ACTIONS[type(action)].name}
     for name in action.__struct_fields__:
         result[name] = _field_to_json(getattr(action, name))
+    if isinstance(action, RenameDepartment):
+        result["translations"] = dict(action.translations)
+    if isinstance(action, AdmitNode | ReplaceNode):  # the ledger ignores this enrolment's title
+        del result["enrolment"]["title"], result["enrolment"]["translations"]
     return result
 
 

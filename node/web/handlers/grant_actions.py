@@ -91,6 +91,6 @@ def find_dry_run_refusal(
         voters=tip.voters,
         nonce_used=lambda _key, _nonce: False,
     )
-    return execution.find_author_refusal(kind, department.name) or execution.dry_run(
+    return execution.find_author_refusal(kind, body, department.name) or execution.dry_run(
         kind, body, department=department.name, actor="", items=0
     )

@@ -15,14 +15,16 @@ from typing import Any, NamedTuple
 from contracts import application_grants
 from contracts.access_modes import find_query_refusal
 from contracts.catalogue import Query, QueryRefused, get_dataset, parse_query, source_fields
+from contracts.consortium import check_not_retired
 from contracts.grants import Grant, find_limit_refusal, get_grant
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.state import consumer_grants_list
 from node.gateway.exchange.consumer.client import encode_query
+from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.catch_up import is_invalid, read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
-from node.web.handlers.problems import Problem
+from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.scope import check_is_table, check_may_use, check_scope, may_see_grant
 from node.web.tokens import Token
 
@@ -86,6 +88,8 @@ def _choose(
     dataset = get_dataset(view, *name.split("/"))
     if dataset is None:
         raise Problem("not-found", f"there is no dataset {name}")
+    if (retired := check_not_retired(view, dataset.publisher)) is not None:
+        raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
     query: Query | None = None
     needed = set(selector.fields)
     if selector.query is not None:

@@ -18,7 +18,7 @@ from audit.proofs.format import PROOF_BYTES_MAX
 from common.error_codes import is_failure
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
-from contracts.consortium import get_member, get_setting
+from contracts.consortium import find_id_token_refusal, get_member, get_setting
 from contracts.coverage import is_searched
 from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
@@ -351,6 +351,11 @@ class _ProviderResult:
     named: frozenset[bytes] = frozenset()
     recent: RecentAccesses = field(default_factory=RecentAccesses)
 
+    @property
+    def is_excluded(self) -> bool:
+        """Whether the department was not asked, because the consortium suspended or retired it."""
+        return self.missing is not None and self.missing.cause in ("suspended", "retired")
+
     def to_view(self, department: DepartmentContext) -> ProviderView:
         state = department.node.view()
         response = self.response
@@ -395,6 +400,8 @@ async def _query_period(
             result = await _query_provider(department, person, provider, period)
         if result.response is None and not period.indexed_until_ms:
             # No proof was expected, so a failure affects only the recent accesses.
+            if result.is_excluded:
+                return result  # waiting for an index would not help
             if provider not in required:
                 result.missing = None
             elif is_too_new:
@@ -417,9 +424,8 @@ async def _query_provider(
     view, portal = department.node.view(), department.name
     identifiers = person.subject.identifiers
     portal_grant = latest_portal_grant(department.node, portal, provider)
-    membership = get_member(view, provider)
-    if membership is not None and membership.status == "retired":
-        return _failed_result(provider, "department-retired", f"{provider} has left the consortium")
+    if (excluded := find_id_token_refusal(view, provider)) is not None:
+        return _failed_result(provider, excluded.code, excluded.detail)
     if portal_grant is None:
         return _failed_result(
             provider, "grant-not-active", f"{portal} has no grant for the log of {provider} yet"
@@ -885,6 +891,8 @@ async def _fetch_consumer_details(
     department: DepartmentContext, id_token: str, consumer: str, exchange_ids: Sequence[bytes]
 ) -> dict[bytes, AccessDetails]:
     """Request details of exchanges from a consumer. Returns those that any of its nodes knows."""
+    if find_id_token_refusal(department.node.view(), consumer) is not None:
+        return {}
     body = encode(AccessDetailsRequest(department.name, id_token, tuple(exchange_ids)))
     details: dict[bytes, AccessDetails] = {}
     with suppress(RpcError):  # the entries then lack the consumer's details

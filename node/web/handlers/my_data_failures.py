@@ -49,8 +49,14 @@ EXPLANATIONS: dict[FailureCause, _Explanation] = {
         ("malformed-response", "receipt-mismatch"),
         "Report it to the provider and to the data protection officer.",
     ),
+    "suspended": _Explanation(
+        ("department-suspended",),
+        "Only a vote of the consortium can put its access log back in service. Until then, ask the "
+        "data protection officer.",
+    ),
     "retired": _Explanation(
-        ("department-retired",), "Ask the data protection officer who keeps its records now."
+        ("department-retired",),
+        "This is final. Ask the data protection officer who keeps its records now.",
     ),
     "other": _Explanation(
         (), "Try again later. If the error persists, run `concordat-node doctor` on both nodes."

@@ -198,6 +198,12 @@ PROBLEMS: dict[str, ErrorCode] = {
         "if this node is retired, run `concordat-node init` and `--join` in a new directory.",
         status=503,
     ),
+    "evidence-retained": InvalidRequest(
+        "Retiring this department would end its access log before the retention does.",
+        "Suspend it with `--keep-access-log` until then. To retire it regardless, add "
+        "`--abandon-evidence` (in the API, `abandon_evidence`).",
+        status=409,
+    ),
     "clock-unconfirmed": Failure(
         "This node is on hold because it cannot tell whether its clock is right. The request had "
         "no effect.",

@@ -1,16 +1,32 @@
 """Checks a proposal for mistakes that contracts cannot find, before anybody votes on it."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
+from common.i18n import Language
 from common.identifiers import NumberFormat
 from common.number_declaration import find_declaration_error
-from contracts.issuers import Issuer
-from contracts.membership import Action, AddIssuer, SetResidentNumber
+from common.terms.proposals import describe_retained_evidence
+from contracts.consortium import get_member, get_node, list_serving_nodes
+from contracts.issuers import Issuer, get_portal
+from contracts.membership import (
+    Action,
+    AddIssuer,
+    RenameDepartment,
+    RetireDepartment,
+    RetireNode,
+    SetResidentNumber,
+    SuspendDepartment,
+)
 from contracts.resident_number import get_patterns
+from contracts.retained_evidence import find_retained_evidence
+from ledger.types import NodeId
 from node.privacy.oidc.issuer_client import IssuerUnavailable, discover
 from node.privacy.oidc.issuer_keys import fetch_keys
+from node.replication.storage.ledger_view import LedgerView
+from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 
 
@@ -18,14 +34,85 @@ async def check_action(department: DepartmentContext, action: Action) -> list[st
     """Check an action that the ledger would accept, and return warnings for its proposer.
 
     Raises:
-        Problem: A resident number would have two spellings, or nobody could sign in at an issuer.
+        Problem: A resident number would have two spellings, nobody could sign in at an issuer, or
+            a retirement would abandon evidence without saying so.
     """
     match action:
         case SetResidentNumber(number) if error := find_declaration_error(number):
             raise Problem("refused", error, code="invalid-resident-number")
         case AddIssuer():
             return await _check_issuer(department, action.issuer)
+    return await in_thread(_check_membership_change, department, action, executor=REQUEST_POOL)
+
+
+def _check_membership_change(department: DepartmentContext, action: Action) -> list[str]:
+    now_ms = department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
+        match action:
+            case RetireDepartment():
+                return _check_retirement(view, action, now_ms)
+            case SuspendDepartment(name, keep_access_log=True):
+                return [*_list_merger_gaps(view, name), *_list_stranded(view, name)]
+            case RetireNode():
+                return _list_unserved_evidence(view, action.node_id, now_ms)
+            case RenameDepartment():
+                return _list_dropped_translations(view, action)
     return []
+
+
+def _check_retirement(view: LedgerView, action: RetireDepartment, now_ms: int) -> list[str]:
+    name = action.department
+    warnings = _list_stranded(view, name)
+    evidence = find_retained_evidence(view.reader.get, view, name, time_ms=now_ms)
+    if evidence is None:
+        return warnings
+    text = describe_retained_evidence(Language("en"), name, **evidence._asdict())
+    if not action.abandon_evidence:
+        raise Problem("evidence-retained", text.rstrip("."))
+    return [text, *warnings]
+
+
+def _list_stranded(view: LedgerView, host: str) -> list[str]:
+    return [
+        f"{host} hosts {name}, which will serve nothing until it has another host"
+        for name, member in view.read_members().items()
+        if member.host and member.host.department == host and member.status != "retired"
+    ]
+
+
+def _list_merger_gaps(view: LedgerView, name: str) -> Iterator[str]:
+    """Yield the steps of a merger that have been skipped, or that would stop the access log."""
+    portal = get_portal(view).department
+    if portal == name:
+        yield f"{name} is the portal, so My data will stop; move the portal first"
+    if not list_serving_nodes(view, name):
+        yield f"no node serves {name}, so its access log is unavailable until it has a host"
+    offered = []
+    for dataset in view.datasets(name):
+        if dataset.is_access_log and dataset.status == "withdrawn":
+            yield f"{name} has withdrawn its access log, so only auditors can see its accesses"
+        elif not dataset.is_access_log and dataset.status == "offered":
+            offered.append(dataset.offer.name)
+    if offered:
+        yield f"{name} has not withdrawn these datasets: {', '.join(offered)}"
+
+
+def _list_unserved_evidence(view: LedgerView, node_id: NodeId, now_ms: int) -> list[str]:
+    node = get_node(view, node_id)
+    if node is None or list_serving_nodes(view, node.department) != (node_id,):
+        return []
+    if find_retained_evidence(view.reader.get, view, node.department, time_ms=now_ms) is None:
+        return []
+    return [
+        f"no other node serves {node.department}, whose access log will be unavailable. Back up "
+        "this node before the vote; see docs/guides/merging-departments.md"
+    ]
+
+
+def _list_dropped_translations(view: LedgerView, action: RenameDepartment) -> list[str]:
+    member = get_member(view, action.department)
+    dropped = dict(member.translations if member else ()).keys() - dict(action.translations)
+    return [f"the title will no longer have a translation into {tag}" for tag in sorted(dropped)]
 
 
 async def _check_issuer(department: DepartmentContext, issuer: Issuer) -> list[str]:

@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from contracts.catalogue import Dataset, get_dataset
+from contracts.dataset_lifecycle import is_offered
 from contracts.grants import (
     Emergency,
     Grant,
@@ -60,7 +61,7 @@ def dataset_view(view: LedgerView, dataset: Dataset) -> DatasetView:
         authoritative=dataset.offer.authoritative,
         retention_ms=dataset.offer.retention_ms,
         version=dataset.version,
-        status=dataset.status,
+        status="offered" if is_offered(view, dataset) else "withdrawn",
         document=dataset.document.hex(),
         changed_height=dataset.changed_height,
         co_approvers=list(dataset.offer.co_approvers),

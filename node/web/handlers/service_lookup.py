@@ -6,6 +6,7 @@ from functools import partial
 
 from contracts.application_grants import list_application_grants
 from contracts.catalogue import Dataset, get_dataset
+from contracts.dataset_lifecycle import is_offered
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 from node.web.handlers.catch_up import read_with_catch_up
@@ -70,9 +71,10 @@ class XRoadIndex:
             found = find()
         if not found:
             raise Problem("not-found", "this token has no grant on a service with this X-Road ID")
+        view = department.node.executed_view()
         if len({dataset.publisher for dataset in found}) > 1:
             raise ambiguous_xroad_id(found)
-        return [dataset for dataset in found if dataset.status == "offered"] or found[:1]
+        return [dataset for dataset in found if is_offered(view, dataset)] or found[:1]
 
     def _find(
         self, department: DepartmentContext, token: Token, xroad_id: str, named_grant: str

@@ -2,8 +2,10 @@
 
 import re
 
+from contracts.consortium import check_not_retired, get_serving_department
+from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.runtime.node import Node
-from node.web.handlers.problems import Problem
+from node.web.handlers.problems import Problem, refusal_problem
 
 ALWAYS_SERVED = (
     "/healthz",
@@ -23,7 +25,7 @@ NEEDS_NO_LEDGER = re.compile(r"/|/(docs|redoc|ui)(/.*)?|/console/(node|role|sign
 
 
 def check_in_service(node: Node, path: str) -> None:
-    """Raise the Problem `out-of-service` or `clock-unconfirmed` unless the node serves this path.
+    """Raise a Problem unless the node serves this path.
 
     A node on hold refuses reads too, because it cannot tell which tokens and grants have expired.
     """
@@ -31,6 +33,11 @@ def check_in_service(node: Node, path: str) -> None:
     if reason is None or path in ALWAYS_SERVED or path.startswith(STATIC_PREFIX):
         return
     if node.status.is_final:
+        view = node.executed_view()
+        if (retired := check_not_retired(view, node.department)) is not None:
+            raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
+        if (host := get_serving_department(view, node.department)) != node.department:
+            reason = f"{reason}; use the node of {host}, which hosts {node.department}"
         raise Problem("out-of-service", reason)
     raise Problem("clock-unconfirmed", reason, retry_after_ms=10_000)
 

@@ -30,7 +30,7 @@ from contracts.exchanges import (
     derive_exchange_id,
     encode_actor,
 )
-from contracts.grants import Grant, find_grant_refusal, get_grant
+from contracts.grants import Grant, find_grant_refusal, find_retirement_refusal, get_grant
 from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.services import encode_call
@@ -61,7 +61,7 @@ from node.gateway.exchange.consumer.release_fetcher import (
     ProgressCallback,
     ReleaseFetcher,
 )
-from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.span_attributes import describe_grant
 from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull
@@ -70,6 +70,7 @@ from node.gateway.exchange.vault.entries import ConsumerEntry
 from node.gateway.protocols.messages import ParsedRequest
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 from node.system import tracing
 from node.system.threads import in_thread
 
@@ -306,6 +307,7 @@ class Consumer:
         progress: ProgressCallback | None,
     ) -> DataResponse:
         """Try the provider's nodes in a concurrency slot, until one serves or none is left."""
+        raise_if_refused(find_retirement_refusal(self._node.executed_view(), kind.grant))
         if not self._slots.acquire(caller.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
         deadline = kind.start_deadline(self._node.config.limits)
@@ -427,13 +429,12 @@ class Consumer:
         """Store the vault entry of a request. The future is done once it is on disk.
 
         Access log requests are not stored, so a portal has no list of the people who used it. The
-        provider has the openings of their receipts.
+        provider has the openings of their receipts. The portal gets only an empty scope, so that
+        it expires those receipts even if the provider is retired.
         """
         if not request.id_token:
             return self._vault.entries.put(request.exchange_id, entry, period=period)
-        done = asyncio.get_running_loop().create_future()
-        done.set_result(None)
-        return done
+        return asyncio.ensure_future(self._vault.scopes.create(Scope(request.grant_id, period)))
 
     async def _store_failure(
         self, request: ExchangeRequest, entry: ConsumerEntry, period: int, refusal: ExchangeRefused

@@ -9,6 +9,7 @@ from common.i18n import N_
 from contracts.access_modes import default_modes
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset, Description, get_dataset
+from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from contracts.limits import Limits
 from contracts.state import View
@@ -182,10 +183,12 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
             ctx, CellBuilder(ctx, view), grants, is_incomplete=len(approved) == READ_MAX
         )
         terms = get_current_terms(view)
+        is_on_offer = is_offered(view, dataset)
     own_department = ctx.department.name
     terms_form = _build_form(ctx, dataset)
     context: dict[str, Any] = {
         "dataset": dataset,
+        "is_offered": is_on_offer,
         "description": description,
         "grants": grants,
         "consumers": consumers,
@@ -196,7 +199,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "form": ctx.form or terms_form.initial,
         "may_request": ctx.token.role == "steward"
         and own_department != publisher
-        and dataset.status != "withdrawn"
+        and is_on_offer
         and dataset.offer.sharing != "closed",
         "problem": problem,
         "idempotency_key": ctx.idempotency_key(problem),

@@ -8,7 +8,7 @@ from typing import Any
 from anyio.to_thread import run_sync
 
 from common.i18n import N_
-from common.terms.proposals import format_setting, list_action_rows
+from common.terms.proposals import describe_retained_evidence, format_setting, list_action_rows
 from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.resident_number import get_resident_number
@@ -36,6 +36,7 @@ ACTIONS = {
     "suspend-department": N_("Suspend %(what)s"),
     "resume-department": N_("Reinstate %(what)s"),
     "retire-department": N_("Retire %(what)s permanently"),
+    "rename-department": N_("Rename %(what)s to %(title)s"),
     "admit-node": N_("Admit another node of %(what)s"),
     "retire-node": N_("Retire a node permanently: %(what)s"),
     "replace-node": N_("Replace a node of %(what)s"),
@@ -99,6 +100,8 @@ class DepartmentTitles:
     def describe_target(self, action: Mapping[str, Any]) -> str:
         """Describe the target of a proposal's action."""
         match action:
+            case {"action": "admit-node" | "replace-node", "enrolment": enrolment}:
+                return self.title(enrolment["department"])
             case {"enrolment": titled} | {"resident_number": titled}:
                 translations = to_translations(titled["translations"])
                 return self._translator.select(translations, titled["title"])
@@ -120,6 +123,15 @@ class DepartmentTitles:
         match action:
             case {"cancel": True, "number": number}:
                 return translator(N_("Cancel the upgrade to rules version %(what)s"), what=number)
+            case {"keep_access_log": True}:
+                sentence = N_("Suspend %(what)s, but keep its access log in service")
+            case {"abandon_evidence": True}:
+                sentence = N_("Retire %(what)s permanently, and abandon its evidence")
+            case {"department": name, "title": title, "translations": translations}:
+                new_title = translator.select(to_translations(translations), title)
+                # Once the proposal is adopted, only the ID still tells which department it was.
+                old_title = name if self.title(name) == new_title else self.title(name)
+                return translator(sentence, what=old_title, title=translator.quote(new_title))
             case {"name": name, "value": value}:
                 setting = translator(SETTINGS[name].meaning) if name in SETTINGS else name
                 return translator(
@@ -168,6 +180,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         closed_proposals=closed,
         describe=describe,
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
+        describe_evidence=partial(describe_retained_evidence, ctx.translator),
         statuses=STATUSES,
         members=members,
         resident_number=resident_number,
@@ -184,10 +197,13 @@ def _build_members_table(
         if member.host is not None:
             host = cells.department(member.host.department).value
             nodes.insert(0, _("hosted by %(name)s", name=host))
+        status = _(STATUSES[member.status])
+        if member.keeps_access_log:
+            status = _("suspended, with its access log in service")
         rows.append(
             (
                 cells.department(member.department),
-                _(STATUSES[member.status]),
+                status,
                 _("; ").join(nodes),
                 len(member.record_keys),
                 _("yes") if member.recovery_key else Cell(_("none"), is_warning=True),
@@ -220,6 +236,7 @@ def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
         proposal=proposal,
         summary=titles.describe_action(proposal.action),
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
+        describe_evidence=partial(describe_retained_evidence, ctx.translator),
         approves=approves,
         cancel_url="/console/consortium",
     )

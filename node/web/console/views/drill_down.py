@@ -6,6 +6,7 @@ from typing import Any
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_member
+from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, find_grant_usability_refusal, serves_my_data
 from contracts.state import View
 from node.errors import LocalizedText
@@ -149,6 +150,7 @@ def _show_dataset(ctx: PageContext) -> PageResponse:
     return ctx.render(
         "overview_dataset.html",
         dataset=dataset,
+        is_offered=is_offered(ctx.department.node.view(), dataset),
         owner=publisher,
         unused_fields=unused_fields.text,
         consumer_count=len({grant.consumer for grant in grants}),

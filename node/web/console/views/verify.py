@@ -14,7 +14,7 @@ from markupsafe import Markup
 
 from audit.proofs.build import Unprovable
 from common.i18n import N_
-from contracts.consortium import get_active_departments, get_active_nodes, get_member, get_node
+from contracts.consortium import get_active_nodes, get_node
 from contracts.vocabularies import get_current_terms
 from node.replication.runtime.prover import create_prover
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
@@ -222,13 +222,9 @@ def _department_titles(ctx: PageContext) -> dict[str, str]:
     """
     department, localize = ctx.department, ctx.translator.localize
     founding = department.node.genesis.genesis.departments
-    titles = {item.department: localize(item) for item in founding}
     founding_nodes = {item.node_id for entry in founding for item in entry.nodes}
     with open_snapshot(department) as view:
-        for name in get_active_departments(view):
-            member = get_member(view, name)
-            assert member is not None, "an active department is a member"
-            titles[name] = localize(member) or name
+        titles = {name: localize(member) or name for name, member in view.read_members().items()}
         for node_id in set(get_active_nodes(view)) - founding_nodes:
             admitted = get_node(view, node_id)
             assert admitted is not None, "a listed node is in the state"

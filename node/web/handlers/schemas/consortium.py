@@ -35,10 +35,16 @@ class AdmitDepartmentJson(RequestModel):
 
 
 class SuspendDepartmentJson(RequestModel):
-    """Suspends a department, which may then no longer vote, request, release or receive data."""
+    """Suspends a department, which may then no longer vote, request, release or receive data.
+
+    Attributes:
+        keep_access_log: It goes on serving My data, as after a merger. Otherwise it gets no
+            resident's ID token. Suspend it again to change this.
+    """
 
     action: Literal["suspend-department"]
     department: Name
+    keep_access_log: bool = False
 
 
 class ResumeDepartmentJson(RequestModel):
@@ -49,10 +55,28 @@ class ResumeDepartmentJson(RequestModel):
 
 
 class RetireDepartmentJson(RequestModel):
-    """Permanently removes a department and its nodes."""
+    """Permanently removes a department and its nodes.
+
+    Attributes:
+        abandon_evidence: Required while it holds evidence whose retention has not ended.
+    """
 
     action: Literal["retire-department"]
     department: Name
+    abandon_evidence: bool = False
+
+
+class RenameDepartmentJson(RequestModel):
+    """Changes a department's title. Its ID stays.
+
+    Attributes:
+        translations: The new title by language tag. They replace all earlier ones.
+    """
+
+    action: Literal["rename-department"]
+    department: Name
+    title: str = Field(min_length=1, max_length=200)
+    translations: TitlesByLanguage = {}
 
 
 class AdmitNodeJson(RequestModel):
@@ -208,6 +232,7 @@ ActionJson = Annotated[
     | SuspendDepartmentJson
     | ResumeDepartmentJson
     | RetireDepartmentJson
+    | RenameDepartmentJson
     | AdmitNodeJson
     | RetireNodeJson
     | ReplaceNodeJson
@@ -277,6 +302,18 @@ class BallotView(BaseModel):
     counts: bool
 
 
+class RetainedEvidenceView(BaseModel):
+    """A department's evidence of accesses to personal data, other than visits to My data.
+
+    Attributes:
+        until_ms: Unix time at which its retention ends.
+        has_legal_hold: Whether a legal hold keeps some of it beyond that time.
+    """
+
+    until_ms: int
+    has_legal_hold: bool
+
+
 class ProposalView(BaseModel):
     """A proposal on the ledger.
 
@@ -286,6 +323,8 @@ class ProposalView(BaseModel):
         departments: Number of currently active departments.
         ends_consents_of: URLs of the issuers whose consents would end permanently if the proposal
             were adopted now. Empty unless it is open.
+        retained_evidence: The evidence that would be lost if an open `retire-department` were
+            adopted now. Otherwise null.
     """
 
     proposal_id: Hex32
@@ -302,6 +341,7 @@ class ProposalView(BaseModel):
     needed: int
     departments: int
     ends_consents_of: list[str]
+    retained_evidence: RetainedEvidenceView | None
 
 
 class ProposalPage(BaseModel):
@@ -338,6 +378,7 @@ class MemberView(BaseModel):
 
     Attributes:
         status: active, suspended or retired.
+        keeps_access_log: Whether it is suspended, but goes on serving My data.
         recovery_key: Can add a record key when all are lost. Null if there is none.
         host: The department that hosts this one. Null if it runs its own nodes.
     """
@@ -346,6 +387,7 @@ class MemberView(BaseModel):
     title: str
     translations: dict[str, str]
     status: str
+    keeps_access_log: bool
     nodes: list[NodeView]
     record_keys: list[Hex32]
     recovery_key: Hex32 | None

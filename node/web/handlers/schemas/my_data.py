@@ -101,6 +101,7 @@ FailureCause = Literal[
     "sign-in",
     "rate-limited",
     "invalid",
+    "suspended",
     "retired",
     "other",
 ]

@@ -159,8 +159,8 @@ def get_dataset(
     department: DepartmentDep, token: ReaderOrApp, publisher: NamePath, name: NamePath
 ) -> DatasetView:
     """Get one dataset."""
-    entry = _get_dataset_in_scope(department, token, publisher, name)
-    return dataset_view(department.node.view(), entry)
+    dataset = _get_dataset_in_scope(department, token, publisher, name)
+    return dataset_view(department.node.view(), dataset)
 
 
 @router.get("/datasets/{publisher}/{name}/description", dependencies=[Consistent])
