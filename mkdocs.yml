@@ -72,6 +72,7 @@ nav:
           - guides/founding-a-consortium.md
           - guides/resident-numbers.md
           - guides/governance.md
+          - guides/merging-departments.md
       - Operators (setup):
           - guides/capacity-planning.md
           - guides/installation.md

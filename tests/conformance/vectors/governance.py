@@ -19,6 +19,7 @@ from contracts.membership import (
     ChangeVoters,
     RemoveCoApprover,
     RemoveIssuer,
+    RenameDepartment,
     ReplaceNode,
     ResumeDepartment,
     RetireDepartment,
@@ -59,6 +60,7 @@ PROPOSED_ACTIONS: tuple[Action, ...] = (
     RemoveIssuer(ISSUER.url),
     SetResidentNumber(ResidentNumber("ID number", ("[0-9]{9}",), (("nl", "BSN"),))),
     RemoveCoApprover("health", "residents", "housing"),
+    RenameDepartment("health", "Public Health", (("de", "Gesundheitsamt"),)),
 )
 
 KEY_ADD = KeyAdd(

@@ -31,6 +31,7 @@ CONSORTIUM = {
             "department": name,
             "title": name,
             "status": "active",
+            "keeps_access_log": False,
             "nodes": [node_view(node_id) for node_id in ids],
             "record_keys": ["d" * 64],
             "host": None if ids else {"department": "health", "key": "e" * 64},
@@ -73,6 +74,7 @@ SHOWN = {
     "needed": 2,
     "departments": 3,
     "ends_consents_of": [],
+    "retained_evidence": None,
 }
 
 
@@ -134,9 +136,13 @@ def run_command(node: Node, *arguments: str, code: int = 0) -> str:
 
 
 COMMANDS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
-    "suspend-department": (("health",), {"department": "health"}),
+    "rename-department": (
+        ("health", "Care", "--translation=de=Pflege"),
+        {"department": "health", "title": "Care", "translations": {"de": "Pflege"}},
+    ),
+    "suspend-department": (("health",), {"department": "health", "keep_access_log": False}),
     "resume-department": (("health",), {"department": "health"}),
-    "retire-department": (("health",), {"department": "health"}),
+    "retire-department": (("health",), {"department": "health", "abandon_evidence": False}),
     "retire-node": (("health",), {"node_id": HEALTH}),
     "change-voters": (
         ("--join", "fisheries", "--leave", HEALTH[:12]),

@@ -57,6 +57,15 @@ CASES: list[tuple[dict[str, Any], Action]] = [
         {"action": "retire-department", "department": "health"},
         membership.RetireDepartment("health"),
     ),
+    (
+        {
+            "action": "rename-department",
+            "department": "health",
+            "title": "Public Health",
+            "translations": {"de": "Gesundheitsamt"},
+        },
+        membership.RenameDepartment("health", "Public Health", (("de", "Gesundheitsamt"),)),
+    ),
     ({"action": "admit-node", "enrolment": ENROLMENT}, membership.AdmitNode(FILE.signed())),
     ({"action": "retire-node", "node_id": FIRST.hex()}, membership.RetireNode(FIRST)),
     (
