@@ -14,7 +14,8 @@ import httpx2
 import pytest
 from click.testing import CliRunner, Result
 from support import id_tokens
-from support.bundle_verdicts import check_bundles
+from support.browser_verifier import verify_in_browser, verify_with_client
+from support.bundle_verdicts import BUNDLE_JS
 from support.cluster import Cluster, run
 from support.in_process_cluster import DAY_MS, bootstrap_cluster, get_recovery_key
 from support.issuer_server import serve_issuer
@@ -24,7 +25,7 @@ from support.write_load import verify, wait_for
 
 from cli.client import Client
 from cli.main import main
-from ledger.genesis import Setting, parse_genesis_file
+from ledger.genesis import Setting
 from node.admin.doctor import run_checks
 from node.web.tokens import TokenStore
 
@@ -220,6 +221,22 @@ def list_warnings_about_merged(city: City) -> list[str]:
     return [str(each.text) for each in checks if each.state != "ok" and MERGED in str(each.text)]
 
 
+def verify_proof(city: City, proof: str) -> dict[str, Any]:
+    """Return the facts of a proof, which the command line and the browser must both accept."""
+    genesis, folder = city.cluster.genesis, city.cluster.folder
+    voters = httpx2.get(f"{city.cluster[PORTAL].url}/verify/voters.json", trust_env=False).text
+    files: Any = [{"proof": proof, "genesis": genesis.read_text(), "voters": voters}]
+    [in_browser] = verify_in_browser(BUNDLE_JS, files)
+    assert isinstance(in_browser, dict)
+    if in_browser["kind"] != "access-log":  # which the Python client does not read
+        assert verify_with_client(proof.encode(), genesis.read_bytes(), voters.encode())
+    (folder / "proof.json").write_text(proof)
+    (folder / "voters.json").write_text(voters)
+    options = [f"--genesis={genesis}", f"--voters={folder}/voters.json", "--format=json"]
+    checked = CliRunner().invoke(main, ["audit", "check", f"{folder}/proof.json", *options])
+    return dict(json.loads(checked.stdout)["facts"])
+
+
 def assert_lookup_is_proven(city: City, exchange_id: str) -> None:
     city.wait_for_index()
     log = city.read_my_data()
@@ -227,14 +244,14 @@ def assert_lookup_is_proven(city: City, exchange_id: str) -> None:
     assert provider["missing"] is None and provider["title"] == "Mobility Office"
     [entry] = (each for each in log["entries"] if each["kind"] == "exchange")
     assert entry["proven"] and entry["receipts"][0]["exchange_id"] == exchange_id
-    genesis = parse_genesis_file(city.cluster.genesis.read_bytes())
-    [verdict] = check_bundles(genesis, log["proof"].encode())
-    assert verdict is not None
-    assert "passes" in [each["dataset"] for each in verdict.facts["accesses"]]
+    facts = verify_proof(city, log["proof"])
+    assert facts["is_whole"] and [each["dataset"] for each in facts["accesses"]] == ["passes"]
     rows = json.loads(city.audit_subject(SUCCESSOR).stdout)["rows"]
     assert (exchange_id, "proven") in [(row["exchange_id"], row["evidence"]) for row in rows]
     with closing(Client(city.cluster[SUCCESSOR].url, city.cluster[MERGED].tokens["auditor"])) as at:
         assert exchange_id in at.request("GET", "/v1/openings?reason=test").text
+        bundle = at.request("GET", f"/v1/exchanges/{exchange_id}/bundle").text
+    assert verify_proof(city, bundle)["is_request_proven"]
 
 
 def assert_retirement_is_final(city: City) -> None:
@@ -253,6 +270,10 @@ def assert_retirement_is_final(city: City) -> None:
 
 def test_merged_department_keeps_its_access_log_until_it_is_retired(city: City) -> None:
     cluster = city.cluster
+    issuer = id_tokens.issuer_json(url=city.issuer_url)
+    pass_proposal(
+        cluster, by=(PORTAL, SUCCESSOR), action="add-issuer", portal=PORTAL, issuer=issuer
+    )
     share(cluster, MERGED, PORTAL)
     held_grant_id = share(cluster, PORTAL, MERGED)
     exchange_id = cluster[PORTAL].client("app").post("/v1/exchanges", LOOKUP)["exchange_id"]
@@ -270,11 +291,6 @@ def test_merged_department_keeps_its_access_log_until_it_is_retired(city: City) 
         proposed, _ = city.decide(shlex.split(heading[0]))
         assert "warning" not in proposed
 
-    # The portal starts only now, so the suspended department has to set up its grant.
-    issuer = id_tokens.issuer_json(url=city.issuer_url)
-    pass_proposal(
-        cluster, by=(PORTAL, SUCCESSOR), action="add-issuer", portal=PORTAL, issuer=issuer
-    )
     steward = cluster[PORTAL].client("steward")
     query = {"provider": MERGED, "dataset": "access-log", "status": "approved"}
     wait_for(

@@ -128,6 +128,13 @@ def test_merged_department_grants_its_log_only_to_the_current_portal(city: Merge
     assert city.codes(city.receipts(grant_id=city.portal_grant_id)) == SUSPENDED
 
 
+def test_merged_department_can_publish_its_access_log_for_a_later_portal(city: Merger) -> None:
+    city.pass_proposal(SuspendDepartment(CONSUMER))
+    assert city.codes(city.publish_log(CONSUMER)) == SUSPENDED
+    city.pass_proposal(SuspendDepartment(CONSUMER, keep_access_log=True))
+    city.accept(city.publish_log(CONSUMER))
+
+
 def test_ordinary_suspension_allows_no_new_host_key_and_no_consent(city: Merger) -> None:
     grant_id = city.add_grant(legal_basis=CONSENT)
     city.pass_proposal(BREAK_IN)
