@@ -204,7 +204,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                AND d.version > v.version AND d.version <= g.version
              WHERE v.valid_until_ms <= getvariable('now_ms')
                AND (v.grant_id, v.version) IN (SELECT (grant_id, version) FROM used_versions)
-               AND (g.status IN ('approved', 'suspended') OR g.decided_ms >= v.valid_until_ms)
+               AND (g.status IN ('approved', 'suspended', 'ended')
+                    OR g.decided_ms >= v.valid_until_ms)
              GROUP BY v.grant_id, v.version, v.valid_until_ms
              HAVING coalesce(min(d.time_ms) >= v.valid_until_ms, true)),
            stops AS (FROM all_stops WHERE {IN_PERIOD}),

@@ -31,6 +31,7 @@ from contracts.grants import (
     GrantApprove,
     GrantEvent,
     GrantRequest,
+    find_retirement_refusal,
     get_next_action,
     intersect_approval,
     parse_grant,
@@ -92,7 +93,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("exchanges_max", _INT, "exchange limit of the current version, 0 if unlimited"),
         ("rows_max", _INT, "row limit, 0 if unlimited"),
         ("size_bytes_max", _INT, "byte limit, 0 if unlimited"),
-        ("status", _TEXT, "current status"),
+        ("status", _TEXT, "current status, or ended if a party's retirement ended it"),
         ("emergency", _BOOL, "whether it began as an emergency"),
         ("requested_ms", _INT, "time of the request"),
         ("decided_ms", _INT, "time of the last status change"),
@@ -406,7 +407,7 @@ class TableWriter:
                 reported = (request.provider, request.dataset) in self._external_datasets
                 self._rows["grants"].append(
                     (
-                        *_grant_row(grant),
+                        *_grant_row(state, grant),
                         reported,
                         serves_my_data(state, grant),
                         *_next_action_columns(state, grant, self._tables.time_ms),
@@ -504,7 +505,9 @@ def _terms_columns(terms: GrantRequest) -> Row:
     )
 
 
-def _grant_row(grant: Grant) -> Row:
+def _grant_row(state: View, grant: Grant) -> Row:
+    is_open = grant.status in ("requested", "approved", "suspended")
+    has_lost_party = is_open and find_retirement_refusal(state, grant) is not None
     request, used = grant.request, grant.used().lower_bound()
     return (
         grant.grant_id.hex(),
@@ -515,7 +518,7 @@ def _grant_row(grant: Grant) -> Row:
         request.limits.exchanges_max,
         request.limits.rows_max,
         request.limits.size_bytes_max,
-        grant.status,
+        "ended" if has_lost_party else grant.status,
         grant.emergency is not None,
         grant.requested.time_ms,
         grant.decided.time_ms,

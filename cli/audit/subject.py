@@ -29,12 +29,15 @@ from cli.output import (
     output_options,
 )
 from common.subject_search import InvalidSearch, parse_searched_number
+from contracts.consortium import is_retired
 from contracts.coverage import describe_uncovered
 from contracts.text_formatting import format_count
 from contracts.usage_index_proofs import SubjectAccesses
 from ledger.timestamps import format_time
 
 INCOMPLETE = "The list may be INCOMPLETE."
+
+RETIRED = "{} is retired permanently, so its accesses can no longer be listed."
 
 LEGEND = (
     "Each access is as its provider states it. A consumer's acknowledgement confirms the request "
@@ -107,8 +110,13 @@ def subject(
     with open_mirror(mirror_path) as mirror:
         periods = list_retained_periods(mirror)
         identifier = _parse_number(mirror, number, dataset, field)
+        retired = [name for name, kept in periods.items() if kept and is_retired(mirror, name)]
     search = {"identifier": number, "dataset": dataset, "field": field, "reason": reason}
-    responses, failures = _fetch_accesses(clients, periods, search)
+    try:
+        responses, failures = _fetch_accesses(clients, periods, search)
+    except CommandError as error:
+        error.remedy = " ".join([*(RETIRED.format(name) for name in retired), error.remedy])
+        raise
     with open_mirror(mirror_path) as mirror:
         now_ms = time.time_ns() // 1_000_000
         audit = SubjectAudit(mirror, identifier, dataset=dataset, now_ms=now_ms)
@@ -236,7 +244,7 @@ def _fetch_accesses(
 
 def _describe(coverage: ProviderResult, dataset: str | None, uncovered: Iterable[str]) -> str:
     if coverage.is_retired and coverage.gaps:
-        return f"{coverage.provider}: retired permanently, so its accesses can no longer be listed."
+        return RETIRED.format(coverage.provider)
     if not coverage.answered:
         unused = "" if coverage.gaps else ", but the ledger shows no retained access to its data"
         return f"{coverage.provider}: NOT asked, or did not answer{unused}."

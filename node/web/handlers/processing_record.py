@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from common.i18n import Language
 from common.workbook import Sheet
 from contracts.catalogue import Dataset
-from contracts.grants import Grant
+from contracts.grants import Grant, find_retirement_refusal
 from ledger.timestamps import format_time
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import (
@@ -33,6 +33,7 @@ def build_processing_record(
         _describe_activity(view, department, grant, dataset, _)
         for grant in sorted(grants, key=lambda each: (each.request.dataset_name, each.consumer))
         if grant.status in ("approved", "suspended") and now_ms < grant.request.valid_until_ms
+        if find_retirement_refusal(view, grant) is None
         if (dataset := get_grant_dataset(view, grant)).is_personal
     ]
     notes = (

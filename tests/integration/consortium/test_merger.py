@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from support import id_tokens
 from support.browser_verifier import verify_in_browser, verify_with_client
 from support.bundle_verdicts import BUNDLE_JS
-from support.cluster import Cluster, run
+from support.cluster import Cluster, DemoFailed, run
 from support.in_process_cluster import DAY_MS, bootstrap_cluster, get_recovery_key
 from support.issuer_server import serve_issuer
 from support.proposals import pass_proposal
@@ -81,14 +81,17 @@ class City:
         with closing(Client(self.cluster[PORTAL].url, self.portal_token)) as portal:
             return portal.post("/v1/my-data/access-log", body)
 
-    def wait_for_index(self) -> None:
-        """Wait until an auditor gets a proven and recounted list, which has no gaps."""
+    def wait_for_complete_audit(self) -> Any:
+        """Return the rows of an auditor's list, once it is proven, recounted and without gaps."""
+        results: list[Result] = []
 
         def is_proven() -> bool:
             self.add_block()
-            return self.audit_subject(SUCCESSOR).exit_code == 0
+            results.append(self.audit_subject(SUCCESSOR))
+            return results[-1].exit_code == 0
 
         wait_for(is_proven, "a recounted index")
+        return json.loads(results[-1].stdout)["rows"]
 
     def audit_subject(self, at: str) -> Result:
         sync = page_command("concordat audit sync", guide="merging-departments.md")
@@ -154,6 +157,16 @@ def share(cluster: Cluster, provider: str, consumer: str) -> str:
     return grant_id
 
 
+def assert_skipped_steps_are_named(city: City) -> None:
+    def dry_run(*arguments: str) -> str:
+        command = ["concordat", "consortium", "propose", *arguments, "--reason=early", "--dry-run"]
+        return city.succeed(command, SUCCESSOR, "delegate")
+
+    keep = "--keep-access-log"
+    assert "not withdrawn these datasets: passes" in dry_run("suspend-department", MERGED, keep)
+    assert "move the portal first" in dry_run("suspend-department", PORTAL, keep)
+
+
 def withdraw_and_leave_voters(city: City, grant_id: str) -> None:
     for line in page_section("1. Withdraw the datasets and grants", guide="merging-departments.md"):
         city.succeed(shlex.split(line.replace("GRANT", grant_id)), MERGED, "steward")
@@ -163,6 +176,8 @@ def withdraw_and_leave_voters(city: City, grant_id: str) -> None:
     )
     assert "voters" in city.run(leave, SUCCESSOR, "delegate").stderr
     city.decide(lower_minimum)
+    too_early = ["concordat", "consortium", "propose", "retire-node", MERGED, "--reason=early"]
+    assert "no other node serves" in city.succeed([*too_early, "--dry-run"], SUCCESSOR, "delegate")
     city.decide(leave)
 
     def has_left() -> bool:
@@ -186,6 +201,8 @@ def move_to_successor(city: City) -> None:
     instead = {"transport.backup": backup, "hosted/transport": folder}
     command = page_command("concordat-node host", instead, guide="merging-departments.md")
     recovery_key = get_recovery_key(MERGED).format_for_paper()
+    with pytest.raises(DemoFailed, match="belongs to the host"):
+        run([*command, f"--config={old.folder}/node.toml"], text=recovery_key)
     run([*command, f"--config={host.folder}/node.toml"], text=recovery_key)
     append_config(host.folder, '[hosted_departments]\ntransport = "hosted/transport"')
     host.stop()
@@ -238,7 +255,8 @@ def verify_proof(city: City, proof: str) -> dict[str, Any]:
 
 
 def assert_lookup_is_proven(city: City, exchange_id: str) -> None:
-    city.wait_for_index()
+    rows = city.wait_for_complete_audit()
+    assert (exchange_id, "proven") in [(row["exchange_id"], row["evidence"]) for row in rows]
     log = city.read_my_data()
     [provider] = (each for each in log["providers"] if each["department"] == MERGED)
     assert provider["missing"] is None and provider["title"] == "Mobility Office"
@@ -246,8 +264,6 @@ def assert_lookup_is_proven(city: City, exchange_id: str) -> None:
     assert entry["proven"] and entry["receipts"][0]["exchange_id"] == exchange_id
     facts = verify_proof(city, log["proof"])
     assert facts["is_whole"] and [each["dataset"] for each in facts["accesses"]] == ["passes"]
-    rows = json.loads(city.audit_subject(SUCCESSOR).stdout)["rows"]
-    assert (exchange_id, "proven") in [(row["exchange_id"], row["evidence"]) for row in rows]
     with closing(Client(city.cluster[SUCCESSOR].url, city.cluster[MERGED].tokens["auditor"])) as at:
         assert exchange_id in at.request("GET", "/v1/openings?reason=test").text
         bundle = at.request("GET", f"/v1/exchanges/{exchange_id}/bundle").text
@@ -264,7 +280,22 @@ def assert_retirement_is_final(city: City) -> None:
     assert "transient" not in denial.headers["Concordat-Error-Class"]
     [provider] = (x for x in city.read_my_data()["providers"] if x["department"] == MERGED)
     assert provider["missing"]["cause"] == "retired"
-    assert "department-retired" in city.audit_subject(SUCCESSOR).output
+    for node in (SUCCESSOR, MERGED):  # the second one is gone
+        assert "transport is retired permanently" in city.audit_subject(node).output
+    steward = health.client("steward")
+    assert {
+        x["status"] for x in steward.get("/v1/datasets", publisher=MERGED, internal=True)["items"]
+    } == {"withdrawn"}
+    assert not any(
+        x["allows_exchange"] for x in steward.get("/v1/grants", provider=MERGED)["items"]
+    )
+    sql = [
+        "concordat",
+        "audit",
+        "sql",
+        "SELECT DISTINCT status FROM grants WHERE provider = 'transport'",
+    ]
+    assert "ended" in city.succeed(sql, PORTAL, "auditor")
     assert list_warnings_about_merged(city) == ["transport is retired, but still set up here"]
 
 
@@ -282,6 +313,7 @@ def test_merged_department_keeps_its_access_log_until_it_is_retired(city: City) 
     proposed, voted = city.decide(rename)
     assert "no longer have a translation into zh-Hans" in proposed and "Transport Bureau" in voted
 
+    assert_skipped_steps_are_named(city)
     withdraw_and_leave_voters(city, held_grant_id)
     move_to_successor(city)
     for heading in (

@@ -238,7 +238,7 @@ def test_sole_department_decides_by_proposing() -> None:
 
 
 def test_each_action_uses_threshold_of_its_category(governance: GovernanceScenario) -> None:
-    assert len(ACTIONS) == 16
+    assert len(ACTIONS) == 17
     for rule in ACTIONS.values():
         assert 50 <= get_setting(governance.state, rule.threshold) <= 99
     governance.open_almost_passed(
@@ -628,7 +628,7 @@ def test_submitter_of_recovery_cannot_change_key_holder(governance: GovernanceSc
     assert governance.codes(changed) == ["invalid-enrolment"]
 
 
-def test_latest_enrolment_sets_recovery_key_and_title(governance: GovernanceScenario) -> None:
+def test_latest_enrolment_sets_recovery_key_but_not_title(governance: GovernanceScenario) -> None:
     new = signer("health/7/recovery")
     described = EnrolledDepartment(
         "health",
@@ -643,8 +643,7 @@ def test_latest_enrolment_sets_recovery_key_and_title(governance: GovernanceScen
     enrolment = sign_enrolment(described, governance.city.ledger_id, signers).signed()
     governance.pass_proposal(AdmitNode(enrolment))
     known = get_member(governance.state, "health")
-    assert known is not None and known.title == "Health"
-    assert known.translations == described.translations
+    assert known is not None and (known.title, known.translations) == ("Health Commission", ())
     assert governance.codes(governance.key_recover("health")) == ["invalid-enrolment"]
     governance.accept(governance.key_recover("health", recovery="health/7"))
 

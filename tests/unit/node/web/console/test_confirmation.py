@@ -74,8 +74,9 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
     environment.loader = ChoiceLoader([frame, environment.loader])
     translations = {"en-GB": "Tourism", "zh-Hans": "<b>公安局"}
     enrolment = {"department": "tourism", "title": "Police", "translations": translations}
-    proposal = Mock(action={"enrolment": enrolment}, reason="", expires_ms=1, approvals=0, needed=2)
-    proposal.ends_consents_of = []
+    action = {"action": "admit-department", "enrolment": enrolment}
+    proposal = Mock(action=action, reason="", expires_ms=1, approvals=0, needed=2)
+    proposal.ends_consents_of, proposal.retained_evidence = [], None
     page = environment.get_template("confirm_vote.html").render(
         proposal=proposal,
         summary="Admit Tourism",

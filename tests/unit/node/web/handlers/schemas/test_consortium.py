@@ -46,16 +46,16 @@ CASES: list[tuple[dict[str, Any], Action]] = [
         membership.AdmitDepartment(FILE.signed()),
     ),
     (
-        {"action": "suspend-department", "department": "health"},
-        membership.SuspendDepartment("health"),
+        {"action": "suspend-department", "department": "health", "keep_access_log": True},
+        membership.SuspendDepartment("health", keep_access_log=True),
     ),
     (
         {"action": "resume-department", "department": "health"},
         membership.ResumeDepartment("health"),
     ),
     (
-        {"action": "retire-department", "department": "health"},
-        membership.RetireDepartment("health"),
+        {"action": "retire-department", "department": "health", "abandon_evidence": True},
+        membership.RetireDepartment("health", abandon_evidence=True),
     ),
     (
         {
