@@ -266,15 +266,21 @@ class RecoveryConsortium:
         body["id_token"] = self._issue_id_token(person, nonce)
         return self.post(PORTAL, "portal", f"/v1/my-data/{path}", body)
 
-    def open_my_data(self, person: str, **query: Any) -> str:
-        """Sign in to My data as a browser does, and return the page's HTML."""
+    @contextmanager
+    def sign_in_to_my_data(self, person: str) -> Iterator[httpx2.Client]:
+        """Sign in as a browser does, and yield a client with the session."""
         url = self.nodes[PORTAL].url
         with httpx2.Client(base_url=url, trust_env=False, timeout=WAIT_S) as browser:
             link = re.findall(r'"(/my-data/sign-in[^"]*)"', browser.get("/my-data").text)[0]
             request = httpx2.URL(browser.get(html.unescape(link)).headers["location"]).params
             code = f"{person} {request['nonce']}"
             browser.get(request["redirect_uri"], params={"code": code, "state": request["state"]})
-            page = browser.get("/my-data", params=query, follow_redirects=True)
+            yield browser
+
+    def open_my_data(self, person: str) -> str:
+        """Return the HTML of a person's page."""
+        with self.sign_in_to_my_data(person) as browser:
+            page = browser.get("/my-data", follow_redirects=True)
         assert page.is_success and "sign-out" in page.text, page.text
         return page.text
 

@@ -1,6 +1,7 @@
 """A consortium runs for 400 days, through a dropped column, a new title and a merger."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -176,16 +177,27 @@ def assert_resident_proves(city: City, exchange_id: str) -> None:
     assert provider["missing"] is None and provider["title"] == NEW_TITLE
     [entry] = (each for each in log["entries"] if each["kind"] == "exchange")
     assert entry["proven"] and [each["exchange_id"] for each in entry["receipts"]] == [exchange_id]
-    page = city.open_my_data(ADA, period=log["period"]["number"])
+    with city.sign_in_to_my_data(ADA) as browser:
+        page = browser.get("/my-data", params={"period": log["period"]["number"]}).text
+        [link] = re.findall('href="(/my-data/access-log/[^"]+)', page)
+        page = browser.get(link).text
     assert "Registered fax" in page and NEW_TITLE in page
     (city.folder / "proof.json").write_text(log["proof"])
-    check = build_command("concordat", "audit", "check", "proof.json", "--format=json")
-    checked, _ = json.JSONDecoder().raw_decode(city.run(check))
+    check = build_command("concordat", "audit", "check", "proof.json", "--genesis=genesis.json")
+    # The voters have changed since the genesis, so the command names a file to download.
+    [path] = re.findall(r"/verify/voters\.json\S*", city.run(check, exit_codes=range(5)))
+    (city.folder / "voters.json").write_bytes(city.get(PORTAL, "portal", path).content)
+    output = city.run([*check, "--voters=voters.json", "--format=json"])
+    checked, _ = json.JSONDecoder().raw_decode(output)
     assert checked["facts"]["is_whole"]
     assert [each["dataset"] for each in checked["facts"]["accesses"]] == ["residents"]
 
 
 def assert_auditor_proves(city: City, exchange_id: str) -> None:
+    auditor = city.nodes[CONSUMER]
+    login = ["login", auditor.url, f"--token={auditor.tokens['auditor']}", "--genesis=genesis.json"]
+    city.run(build_command("concordat", *login))
+    city.run(build_command("concordat", "audit", "sync"))
     provider = f"{city.nodes[SUCCESSOR].url}={city.cluster[PROVIDER].tokens['auditor']}"
     command = [
         "audit",
@@ -217,10 +229,6 @@ def test_consortium_runs_for_400_days_on_its_notices_alone(city: City) -> None:
         *("concordat-node token", "concordat-node backup", "concordat grant"),
         *("cp NEW.crt", "cp NEW.key", "systemctl reload"),
     }
-    wait_for(lambda: all('id="warnings"' not in city.read_inbox(x) for x in city.nodes), "health")
-    auditor = city.nodes[CONSUMER]
-    login = ["login", auditor.url, f"--token={auditor.tokens['auditor']}", "--genesis=genesis.json"]
-    city.run(build_command("concordat", *login))
-    city.run(build_command("concordat", "audit", "sync"))
     assert_resident_proves(city, first_exchange)
     assert_auditor_proves(city, first_exchange)
+    wait_for(lambda: all('id="warnings"' not in city.read_inbox(x) for x in city.nodes), "health")
