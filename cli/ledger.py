@@ -1,10 +1,12 @@
 """`concordat ledger`: list and show records and blocks, as a node reports them."""
 
 import json
+import re
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
+from functools import reduce
+from itertools import groupby, islice
 from typing import Any
 
 import click
@@ -22,6 +24,7 @@ from cli.output import (
 )
 from cli.python_client import connect_python_client
 from common.click_help import SectionedGroup
+from contracts.text_formatting import format_count
 from ledger.timestamps import format_time
 
 Record = dict[str, Any]
@@ -34,6 +37,17 @@ def ledger() -> None:
     """Browse the ledger's records and blocks."""
 
 
+def _parse_leaves(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> dict[str, int]:
+    if text is None:
+        return {}
+    bounds = re.fullmatch("([0-9]{1,18})-([0-9]{1,18})", text)
+    if bounds is None or int(bounds[1]) > int(bounds[2]):
+        raise click.BadParameter("give the lowest and the highest leaf index, such as 120-450")
+    return {"first_leaf": int(bounds[1]), "last_leaf": int(bounds[2])}
+
+
 @ledger.command("log")
 @node_options
 @click.option(
@@ -42,10 +56,17 @@ def ledger() -> None:
     type=click.IntRange(0, 100_000),
     default=20,
     show_default=True,
-    help="Number of records to list.",
+    help="Number of records to list, not counting the folded ones.",
 )
 @click.option("--department", help="Only records that this department signed.")
 @click.option("--kind", help="Only this kind, such as grant.approve, or a group, such as grant.")
+@click.option("--all", "show_all", is_flag=True, help="List routine records one by one.")
+@click.option(
+    "--leaves",
+    metavar="FIRST-LAST",
+    callback=_parse_leaves,
+    help="Only the records with these leaf indexes, such as those of a folded line.",
+)
 @click.option("--oneline", is_flag=True, help="Print each record on one line.")
 @click.option(
     "-f",
@@ -60,11 +81,16 @@ def ledger_log(
     max_count: int,
     department: str | None,
     kind: str | None,
+    show_all: bool,
+    leaves: dict[str, int],
     oneline: bool,
     follow: bool,
     output: Output,
 ) -> None:
     """List the latest certified records, newest first.
+
+    Each run of routine records, such as receipts, is folded into one line. Nothing is folded with
+    --all, --kind, --leaves or --follow, or in JSON and CSV.
 
     This is the node's word. `concordat audit verify` verifies its ledger.
 
@@ -74,15 +100,20 @@ def ledger_log(
     """
     if follow and (output.format == "csv" or click.get_current_context().params["result_path"]):
         raise click.UsageError("--follow prints text or JSON to standard output; redirect it")
+    if follow and leaves:
+        raise click.UsageError("--follow cannot be combined with --leaves")
     client = connect(url, token)
     height = client.get("/v1/status")["certified_height"]
-    filters = {"kind": kind, "department": department, "newest_first": True}
+    filters = {"kind": kind, "department": department, "newest_first": True, **leaves}
     if max_count == 0:
         client.get("/v1/records", limit=1, **filters)  # only to validate the filters
-    listed = client.pages("/v1/records", limit=min(max_count, PAGE_RECORDS_MAX), **filters)
-    records = list(islice((each for each in listed if each["height"] <= height), max_count))
+    if output.is_table and not (show_all or kind or leaves or follow):
+        records = list(_iter_decisions(client, department, height=height, count=max_count))
+    else:
+        listed = client.pages("/v1/records", limit=min(max_count, PAGE_RECORDS_MAX), **filters)
+        records = list(islice((each for each in listed if each["height"] <= height), max_count))
     if not follow:
-        output.result(records, lambda: _print_log(records, oneline=oneline))
+        output.result(records, lambda: _print_log(records, oneline=oneline, author=department))
         if not records:
             error_console.print("No record matches.")
         _print_verification_hint(client)
@@ -101,6 +132,42 @@ def ledger_log(
         for event in stream_client.stream_events(height, kind):
             if department in (None, event.record["department"]):
                 emit(event.record)
+
+
+def _iter_decisions(
+    client: Client, department: str | None, *, height: int, count: int
+) -> Iterator[Record]:
+    """Yield the latest `count` decisions up to a block, and the routine runs that follow them."""
+    if height == 0 or count == 0:
+        return
+    block = client.get(f"/v1/blocks/{height}")
+    items = client.pages(
+        "/v1/ledger/decisions",
+        department=department,
+        last_leaf=block["tree_size"] + block["record_count"],
+        limit=min(count, PAGE_RECORDS_MAX),
+    )
+    for is_run, group in groupby(items, _is_run):
+        if is_run:
+            yield reduce(_join_runs, group)  # a run can continue on the next page
+            continue
+        for decision in group:
+            yield decision
+            count -= 1
+            if count == 0:
+                return
+
+
+def _is_run(item: Record) -> bool:
+    return "record_id" not in item
+
+
+def _join_runs(newer: Record, older: Record) -> Record:
+    return newer | {
+        "first_leaf": older["first_leaf"],
+        "count": newer["count"] + older["count"],
+        "is_count_exact": newer["is_count_exact"] and older["is_count_exact"],
+    }
 
 
 @ledger.command("show")
@@ -134,13 +201,26 @@ def _print_verification_hint(client: Client) -> None:
     )
 
 
-def _print_log(records: Iterable[Record], *, oneline: bool) -> None:
+def _print_log(records: Iterable[Record], *, oneline: bool, author: str | None = None) -> None:
     for record in records:
-        if oneline:
+        if _is_run(record):
+            console.print(_describe_run(record, author), style="dim", end="\n" if oneline else "\n\n")
+        elif oneline:
             console.print(record["record_id"][:16], style="yellow", end=" ")
             console.print(collapse_whitespace(record["summary"]))
         else:
             _print_entry(record, {})
+
+
+def _describe_run(run: Record, author: str | None) -> str:
+    """Say how many routine records a run has, and which command lists them."""
+    amount = format_count(run["count"], "routine record")
+    if not run["is_count_exact"]:
+        amount = f"at least {amount}" if run["count"] else "routine records, if any"
+    options = f"--leaves {run['first_leaf']}-{run['last_leaf']}"
+    if author is not None:
+        options += f" --department {author}"
+    return f"... {amount}: concordat ledger log {options}"
 
 
 def _print_entry(record: Record, details: dict[str, str | None]) -> None:

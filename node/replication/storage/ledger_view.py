@@ -250,6 +250,21 @@ class LedgerView:
                 assert location is not None, "a record is stored together with its location"
                 yield StoredRecord(signed, location.height, location.leaf_index)
 
+    def count_records(self, leaves: range) -> int:
+        """Return the number of records among leaves that the store has, by reading two of them."""
+        if not leaves:
+            return 0
+        # Each block ends with one header, and all its other leaves are records.
+        first_height, _ = self._locate_leaf(leaves[0])
+        last_height, ends_with_header = self._locate_leaf(leaves[-1])
+        return len(leaves) - (last_height - first_height + ends_with_header)
+
+    def _locate_leaf(self, index: int) -> tuple[int, bool]:
+        """Return the height of a leaf's block, and whether the leaf is its header."""
+        for record in self.iter_records(range(index, index + 1)):
+            return record.height, False
+        return parse_block_header(self.read_leaf(index)).height, True
+
     def find_attachment(self, record: StoredRecord) -> bytes | None:
         """Return a record's attachment (`ledger.attachments`), or None if the store has none."""
         return self.reader.get(store_keys.attached_key(LeafIndex(record.leaf_index)))
@@ -305,9 +320,8 @@ class LedgerView:
 
     def read_leaf_time(self, index: int) -> int:
         """Return the Unix time of the block with a leaf that the store has."""
-        for record in self.iter_records(range(index, index + 1)):
-            return self.read_block_header(record.height).time_ms
-        return parse_block_header(self.read_leaf(index)).time_ms
+        height, _ = self._locate_leaf(index)
+        return self.read_block_header(height).time_ms
 
     def count_leaves_before(self, time_ms: int) -> int:
         """Return the number of leaves in blocks before a Unix time."""

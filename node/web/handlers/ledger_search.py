@@ -1,18 +1,21 @@
 """Lists and searches the ledger's records, for the Ledger page and `concordat ledger`.
 
 The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
-of leaves, and a list continues from the position at which its previous page ended.
+of leaves, and a list continues from the position at which its previous page ended. Only decisions
+are found at any distance, because the usage statistics have their positions.
 """
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 
 from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
+from common.record_kinds import DECISION_KINDS, ROUTINE_KINDS
 from contracts.consortium import get_node
 from contracts.registry import CONTRACTS
-from node.errors import LocalizedText
+from node.errors import LocalizedText, StatsNotReady
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.storage.ledger_view import LedgerView, StoredBlock, StoredRecord
 from node.web.handlers.context import DepartmentContext
@@ -21,13 +24,19 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem
 from node.web.handlers.record_descriptions import RecordDescriber
-from node.web.handlers.schemas.sharing import BlockView, SearchResult
+from node.web.handlers.schemas.sharing import BlockView, RecordView, RoutineRun, SearchResult
 from node.web.handlers.scope import may_see_record
 from node.web.handlers.serializers import to_jsonable
 from node.web.tokens import Token
 
 SCAN_LEAVES_MAX = 10_000
 """Maximum leaves that one request scans. It parses at most `PAGE_ROWS_MAX` of them."""
+
+RUN_LEAVES_MAX = 50
+"""Maximum leaves that are read of each run of routine records."""
+
+RUN_RECORDS_MAX = 3
+"""Number of a run's latest records that are listed with it."""
 
 SCAN_BYTES_MAX = 16 * 1024 * 1024
 """Maximum bytes of attachments that are searched for an exchange ID."""
@@ -47,6 +56,7 @@ class RecordQuery:
         kind: A record kind, or one of `KIND_GROUPS`.
         author: A department's name.
         height: Only the records of this block.
+        first_leaf, last_leaf: Only the records with these leaf indexes or between them.
         cursor: From the previous page. It is a leaf index in decimal.
     """
 
@@ -54,6 +64,8 @@ class RecordQuery:
     kind: str | None = None
     author: str | None = None
     height: int | None = None
+    first_leaf: int = 0
+    last_leaf: int | None = None
     newest_first: bool = False
     cursor: str | None = None
 
@@ -80,23 +92,132 @@ def list_records(
     remaining = _select_leaves(department, view, query)
     if not remaining:
         return [], None
-    if query.newest_first:
-        leaves = remaining[-SCAN_LEAVES_MAX:]
-        following = leaves.start - 1
+    kind = query.kind or ""
+    if query.newest_first and not any(each.startswith(kind) for each in ROUTINE_KINDS):
+        candidates, leaves = _find_decisions(department, view, remaining)
     else:
-        leaves = remaining[:SCAN_LEAVES_MAX]
-        following = leaves.stop
+        leaves = remaining[-SCAN_LEAVES_MAX:] if query.newest_first else remaining[:SCAN_LEAVES_MAX]
+        candidates = view.iter_records(leaves, kinds=[kind], reverse=query.newest_first)
 
     records: list[StoredRecord] = []
-    kinds = [query.kind] if query.kind else []
-    candidates = view.iter_records(leaves, kinds=kinds, reverse=query.newest_first)
     for parsed, record in enumerate(candidates):
         if len(records) == query.limit or parsed == PAGE_ROWS_MAX:
             return records, str(record.leaf_index)
-        is_selected = query.author in (None, record.header.department)
-        if is_selected and may_see_record(token, department.name, view, record):
+        if _is_listed(department, view, token, query, record):
             records.append(record)
+    following = leaves.start - 1 if query.newest_first else leaves.stop
     return records, str(following) if following in remaining else None
+
+
+def list_decisions(
+    department: DepartmentContext,
+    view: LedgerView,
+    token: Token,
+    query: RecordQuery,
+    describer: RecordDescriber,
+) -> tuple[list[RecordView | RoutineRun], str | None]:
+    """Return a page of decisions with the routine runs around them, and the next cursor. Blocks.
+
+    Args:
+        query: Newest first, and of all kinds. Its limit counts the decisions.
+
+    Raises:
+        Problem: The query is invalid.
+    """
+    assert query.newest_first and query.kind is None, "only the whole log is folded"
+    check_departments(view, query.author)
+    remaining = _select_leaves(department, view, query)
+    if not remaining:
+        return [], None
+    candidates, leaves = _find_decisions(department, view, remaining)
+    decisions: list[StoredRecord] = []
+    page_start = leaves.start
+    for parsed, record in enumerate(candidates):
+        is_listed = _is_listed(department, view, token, query, record)
+        if parsed == PAGE_ROWS_MAX or (is_listed and len(decisions) == query.limit):
+            page_start = record.leaf_index + 1
+            break
+        if is_listed:
+            decisions.append(record)
+
+    entries: list[RecordView | RoutineRun | None] = []
+    stop = leaves.stop
+    for record in decisions:
+        run = range(record.leaf_index + 1, stop)
+        entries.append(_fold_run(department, view, token, query, describer, run))
+        entries.append(describer.serialize(record))
+        stop = record.leaf_index
+    entries.append(_fold_run(department, view, token, query, describer, range(page_start, stop)))
+    cursor = str(page_start - 1) if page_start > remaining.start else None
+    return [entry for entry in entries if entry is not None], cursor
+
+
+def _find_decisions(
+    department: DepartmentContext, view: LedgerView, leaves: range
+) -> tuple[Iterator[StoredRecord], range]:
+    """Return the latest decisions, newest first, and the end of `leaves` that they cover.
+
+    The index lags the ledger by about a second. It lags further while it is rebuilt, and a node
+    without a console has none. Whatever it lacks is scanned.
+    """
+    indexes: list[int] = []
+    indexed_count = 0
+    if department.usage_stats is not None:
+        with suppress(StatsNotReady):
+            indexes, indexed_count = department.usage_stats.newest_decisions(
+                leaves, limit=PAGE_ROWS_MAX
+            )
+    unindexed = leaves[max(0, indexed_count - leaves.start) :]
+    scanned = unindexed[-SCAN_LEAVES_MAX:]
+    latest = view.iter_records(scanned, kinds=DECISION_KINDS, reverse=True)
+    if scanned != unindexed:
+        return latest, scanned
+    indexed = (record for i in indexes for record in view.iter_records(range(i, i + 1)))
+    start = indexes[-1] if len(indexes) == PAGE_ROWS_MAX else leaves.start
+    return chain(latest, indexed), range(start, leaves.stop)
+
+
+def _fold_run(
+    department: DepartmentContext,
+    view: LedgerView,
+    token: Token,
+    query: RecordQuery,
+    describer: RecordDescriber,
+    leaves: range,
+) -> RoutineRun | None:
+    """Summarize leaves without a listed decision. Return None if they have nothing to list."""
+    if not leaves:
+        return None
+    sample = view.iter_records(leaves[-RUN_LEAVES_MAX:], reverse=True)
+    if query.author is None and not token.is_restricted:
+        records = list(islice(sample, RUN_RECORDS_MAX))
+        count, is_exact = view.count_records(leaves), True
+    else:
+        records = [each for each in sample if _is_listed(department, view, token, query, each)]
+        count, is_exact = len(records), len(leaves) <= RUN_LEAVES_MAX
+    if is_exact and count == 0:
+        return None
+    return RoutineRun(
+        first_leaf=leaves[0],
+        last_leaf=leaves[-1],
+        count=count,
+        is_count_exact=is_exact,
+        latest=list(map(describer.serialize, records[:RUN_RECORDS_MAX])),
+    )
+
+
+def _is_listed(
+    department: DepartmentContext,
+    view: LedgerView,
+    token: Token,
+    query: RecordQuery,
+    record: StoredRecord,
+) -> bool:
+    return (
+        query.author in (None, record.header.department)
+        and record.header.kind.startswith(query.kind or "")
+        and may_see_record(token, department.name, view, record)
+    )
 
 
 def _select_leaves(department: DepartmentContext, view: LedgerView, query: RecordQuery) -> range:
@@ -104,6 +225,8 @@ def _select_leaves(department: DepartmentContext, view: LedgerView, query: Recor
     leaves = range(view.count_leaves())
     if query.height is not None:
         leaves = get_block(department, view, query.height).record_leaves
+    stop = leaves.stop if query.last_leaf is None else min(leaves.stop, query.last_leaf + 1)
+    leaves = range(max(leaves.start, query.first_leaf), stop)
     if query.cursor is None:
         return leaves
     if not re.fullmatch("[0-9]{1,18}", query.cursor):

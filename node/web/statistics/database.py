@@ -12,6 +12,8 @@ A `line` is a row of the `lines` table: one grant with its consumer, provider an
 `is_routine` unless it is an emergency or serves My data. Visits to My data are only in
 `counts` and `codes`, where they are read for alerts alone.
 
+`decisions` has the position of each record that is not routine (`common.record_kinds`).
+
 A dataset in `faults` has recovered if it has `receipts` since its last fault that were not voided.
 A failed read has a receipt too, so they count only once they are acknowledged, unless the fault was
 that the source could not be reached.
@@ -28,7 +30,7 @@ from common.statistics.usage_stats import (
 )
 from contracts.calendars import DAY_MS, MINUTE_MS
 
-SCHEMA_VERSION = 14
+SCHEMA_VERSION = 15
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440
@@ -86,6 +88,8 @@ CREATE INDEX requested ON grants (requested_ms);
 CREATE INDEX in_force ON grants (status, until_ms);
 CREATE INDEX confirmed ON grants (consumer) WHERE is_confirmed;
 CREATE INDEX my_data ON grants (grant_id) WHERE is_my_data;
+
+CREATE TABLE decisions (leaf_index INTEGER PRIMARY KEY);
 
 CREATE TABLE faults (dataset PRIMARY KEY, since_ms, last_ms, code, receipts) WITHOUT ROWID;
 

@@ -224,6 +224,16 @@ class UsageStatsReader:
         with self._read_transaction() as db:
             return [grant_id for (grant_id,) in db.execute(sql, {"after": after, "limit": limit})]
 
+    def newest_decisions(self, leaves: range, *, limit: int) -> tuple[list[int], int]:
+        """Return the leaf indexes of decisions, newest first, and the number of indexed leaves."""
+        sql = """
+            SELECT leaf_index FROM decisions WHERE leaf_index >= ? AND leaf_index < ?
+            ORDER BY leaf_index DESC LIMIT ?"""
+        with self._read_transaction() as db:
+            (indexed_count,) = db.execute("SELECT next_leaf FROM progress").fetchone()
+            rows = db.execute(sql, (leaves.start, leaves.stop, limit))
+            return [index for (index,) in rows], indexed_count
+
     def exports(self, since_ms: int, until_ms: int, *, limit: int) -> list[GrantExports]:
         """Return a period's exports per grant, latest first. Providers share the limit fairly."""
         sql = """

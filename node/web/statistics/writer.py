@@ -15,6 +15,7 @@ from pathlib import Path
 
 from cachetools import LRUCache
 
+from common.record_kinds import ROUTINE_KINDS
 from common.statistics.anomalies import (
     HOUR_MS,
 )
@@ -24,7 +25,6 @@ from common.statistics.request_counter import (
     RequestCounts,
 )
 from common.statistics.usage_stats import (
-    COUNTED_KINDS,
     COUNTER_NAMES,
     OTHER_CODE,
     GrantNames,
@@ -116,6 +116,7 @@ _SELECT_DAILY_EXPORTS = """
     SELECT max(time_ms), grant_id, sum(exports), CAST(total(rows) AS INTEGER) FROM exports
     WHERE time_ms >= ? AND time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""
 _ADD_EXPORTS = "INSERT INTO exports VALUES (?, ?, ?, ?)"
+_ADD_DECISION = "INSERT INTO decisions VALUES (?)"
 _PUT_GRANT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _ADD_PURPOSE = (
     "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
@@ -175,7 +176,7 @@ class UsageStatsWriter:
             names_of, time_of, fields_of = _create_lookups(snapshot, self._grants, self._fields)
             counter = UsageCounter(names_of, time_of, fields_of)
             requests = RequestCounter(names_of, partial(_read_record, snapshot), self._receipts)
-            last_header = _count_blocks(snapshot, (counter, requests), first, last)
+            last_header, decisions = _count_blocks(snapshot, (counter, requests), first, last)
             counted = counter.drain()
             _add_outcomes(counted, requests.counts, names_of)
             changed = [
@@ -188,6 +189,7 @@ class UsageStatsWriter:
         with self._db:
             self._db.execute("BEGIN")
             self._db.executemany(_PUT_GRANT, filter(None, changed))
+            self._db.executemany(_ADD_DECISION, ((index,) for index in decisions))
             self._store_requests(requests.counts, newest_ms // MINUTE_MS)
             self._store_counts(counted, newest_ms // MINUTE_MS)
             self._merge_old_exports(counted_ms, last_header.time_ms)
@@ -402,21 +404,20 @@ def _create_lookups(
     return names_of, time_of, fields_of
 
 
-_COUNTED_KINDS = tuple(map(str.encode, (*COUNTED_KINDS, "write.")))
-"""Byte patterns that preselect the records to count. The counters ignore false positives."""
-
-
 def _count_blocks(
     reader: StoreReader,
     counters: Sequence[UsageCounter | RequestCounter],
     first_leaf: int,
     last_leaf: int,
-) -> BlockHeader | None:
+) -> tuple[BlockHeader | None, list[int]]:
     """Count the blocks from `first_leaf` up to the header at `last_leaf`, or to the step limit.
 
-    Returns the header of the last counted block, or None if the store lacks the next block.
+    Returns:
+        The header of the last counted block, or None if the store lacks the next block, and the
+        leaf indexes of the decisions in the counted blocks.
     """
     last_header = None
+    decisions: list[int] = []
     records: list[Record] = []
     leaves = reader.scan(leaf_key(LeafIndex(first_leaf)), leaf_key(LeafIndex(last_leaf + 1)))
     for index, (key, data) in enumerate(leaves, start=first_leaf):
@@ -424,14 +425,16 @@ def _count_blocks(
             break
         leaf = reread_leaf(data)
         if not isinstance(leaf, BlockHeader):
-            if any(kind in data for kind in _COUNTED_KINDS):  # avoids decoding most other records
-                attached = reader.get(attached_key(LeafIndex(index)))
-                record = record_of_leaf(leaf, data)
-                records.append(record if attached is None else with_attachment(record, attached))
+            record = record_of_leaf(leaf, data)
+            attached = reader.get(attached_key(LeafIndex(index)))
+            records.append(record if attached is None else with_attachment(record, attached))
             continue
+        for position, record in enumerate(records, start=leaf.tree_size):
+            if record.header.kind not in ROUTINE_KINDS:
+                decisions.append(position)
         for record, counter in product(records, counters):
             counter.count_record(leaf, record)
         records, last_header = [], leaf
         if index - first_leaf >= STEP_LEAVES:
             break
-    return last_header
+    return last_header, decisions

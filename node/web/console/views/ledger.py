@@ -1,5 +1,6 @@
 """The Ledger pages: the latest records, a block and a record. They show no openings."""
 
+import dataclasses
 import json
 import re
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from contracts.exchanges import Item
 from contracts.governance import Propose
 from contracts.grants import Grant, GrantRequest, get_grant, intersect_approval
 from contracts.state import grant_events_list
+from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage
@@ -26,15 +28,22 @@ from node.web.handlers.consortium import action_to_json, get_consortium
 from node.web.handlers.grant_descriptions import list_grant_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
-from node.web.handlers.ledger_search import RecordQuery, describe_block, list_records, search_ledger
+from node.web.handlers.ledger_search import (
+    RecordQuery,
+    describe_block,
+    list_decisions,
+    list_records,
+    search_ledger,
+)
 from node.web.handlers.problems import Problem
 from node.web.handlers.record_descriptions import RecordDescriber
+from node.web.handlers.schemas.sharing import RecordView, RoutineRun
 from node.web.handlers.scope import get_visible_record
 
 PATH = "/console/ledger"
 
 RECORDS_MAX = 25
-"""Maximum number of records in a list."""
+"""Maximum number of records in a list, apart from the routine ones that are folded."""
 
 ITEMS_MAX = 25
 """Maximum number of exchanges on a record's page."""
@@ -73,7 +82,7 @@ class ExchangeRow(NamedTuple):
 
 
 def _show_ledger(ctx: PageContext) -> PageResponse:
-    """List the latest records, or redirect to the result of a search."""
+    """List the latest decisions or records, or redirect to the result of a search."""
     problem = None
     if search := ctx.query.get("q", "").strip():
         try:
@@ -102,8 +111,12 @@ def _search(ctx: PageContext, text: str) -> str:
 
 
 def _list_page(ctx: PageContext, view: LedgerView, height: int | None = None) -> dict[str, Any]:
-    """Return the template variables of a page of records, from the whole ledger or one block."""
-    filters = {name: ctx.query[name] for name in ("department", "kind") if ctx.query.get(name)}
+    """Return the template variables of a page of records, from the whole ledger or one block.
+
+    Routine records are folded, unless a kind, a block or a range of leaves is selected.
+    """
+    names = ("department", "kind", "leaves")
+    filters = {name: ctx.query[name] for name in names if ctx.query.get(name)}
     query = RecordQuery(
         limit=RECORDS_MAX,
         kind=filters.get("kind"),
@@ -112,11 +125,21 @@ def _list_page(ctx: PageContext, view: LedgerView, height: int | None = None) ->
         newest_first=True,
         cursor=ctx.query.get("cursor"),
     )
-    records, cursor = list_records(ctx.department, view, ctx.token, query)
+    if "leaves" in filters:
+        bounds = re.fullmatch("([0-9]{1,18})-([0-9]{1,18})", filters["leaves"])
+        if bounds is None:
+            raise Problem("invalid-request", LocalizedText("a filter has an unknown value"))
+        query = dataclasses.replace(query, first_leaf=int(bounds[1]), last_leaf=int(bounds[2]))
     describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
+    entries: Sequence[RecordView | RoutineRun]
+    if height is None and filters.keys() <= {"department"}:
+        entries, cursor = list_decisions(ctx.department, view, ctx.token, query, describer)
+    else:
+        records, cursor = list_records(ctx.department, view, ctx.token, query)
+        entries = list(map(describer.serialize, records))
     return {
         "filters": filters,
-        "records": list(map(describer.serialize, records)),
+        "records": entries,
         "first_url": query.cursor and f"?{urlencode(filters)}",
         "next_url": cursor and f"?{urlencode(filters | {'cursor': cursor})}",
     }

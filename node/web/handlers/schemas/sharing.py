@@ -883,6 +883,29 @@ class RecordPage(BaseModel):
     next: str | None
 
 
+class RoutineRun(BaseModel):
+    """The routine records between two decisions. `GET /v1/records` lists them by their leaves.
+
+    Attributes:
+        count: The number of records, or a lower bound unless `is_count_exact`.
+        is_count_exact: False if the run is long, and a filter or the token's scope applies.
+        latest: Up to three of the records, newest first.
+    """
+
+    first_leaf: int
+    last_leaf: int
+    count: int
+    is_count_exact: bool
+    latest: list[RecordView]
+
+
+class DecisionPage(BaseModel):
+    """Decisions and routine runs. `next` is the cursor of the next page, or null on the last."""
+
+    items: list[RecordView | RoutineRun]
+    next: str | None
+
+
 class Readiness(BaseModel):
     """The result of a readiness check.
 

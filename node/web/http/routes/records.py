@@ -15,6 +15,7 @@ from node.web.handlers.proofs import require_certificate
 from node.web.handlers.record_descriptions import RecordDescriber
 from node.web.handlers.schemas.sharing import (
     BlockView,
+    DecisionPage,
     DryRunResult,
     Name,
     RecordPage,
@@ -48,6 +49,13 @@ from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
+DECISIONS_MAX = 100
+"""Maximum decisions in a page. Each costs a sample of the routine run that follows it."""
+
+AuthorQuery = Annotated[Name | None, Query(description="the records' author")]
+FirstLeafQuery = Annotated[int, Query(ge=0, lt=2**63, description="the lowest `leaf_index`")]
+LastLeafQuery = Annotated[int | None, Query(ge=0, lt=2**63, description="the highest `leaf_index`")]
+
 
 @router.post("/records", status_code=201, openapi_extra=consumes(BYTES_TYPE))
 async def submit_record(
@@ -70,10 +78,12 @@ def list_records(
     own_department: DepartmentDep,
     token: Reader,
     kind: KindQuery,
-    department: Annotated[Name | None, Query(description="the records' author")] = None,
+    department: AuthorQuery = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
     height: Annotated[int | None, Query(ge=1, lt=2**63, description="only this block")] = None,
+    first_leaf: FirstLeafQuery = 0,
+    last_leaf: LastLeafQuery = None,
     newest_first: bool = False,
 ) -> RecordPage:
     """List records in ledger order, or in reverse. A page may be empty and still have a `next`."""
@@ -82,6 +92,8 @@ def list_records(
         kind=kind,
         author=department,
         height=height,
+        first_leaf=first_leaf,
+        last_leaf=last_leaf,
         newest_first=newest_first,
         cursor=cursor,
     )
@@ -89,6 +101,34 @@ def list_records(
         records, next_cursor = ledger_search.list_records(own_department, view, token, query)
         describer = RecordDescriber(view, token, own_department.name)
         return RecordPage(items=list(map(describer.serialize, records)), next=next_cursor)
+
+
+@router.get("/ledger/decisions", dependencies=[Consistent])
+def list_decisions(
+    own_department: DepartmentDep,
+    token: Reader,
+    department: AuthorQuery = None,
+    cursor: CursorQuery = None,
+    limit: LimitQuery = 100,
+    last_leaf: LastLeafQuery = None,
+) -> DecisionPage:
+    """List decisions, newest first, with one item for each run of routine records between them.
+
+    `limit` counts the decisions. A page may have none and still have a `next`.
+    """
+    query = RecordQuery(
+        limit=min(limit, DECISIONS_MAX, own_department.node.config.http.page_max),
+        author=department,
+        last_leaf=last_leaf,
+        newest_first=True,
+        cursor=cursor,
+    )
+    with open_snapshot(own_department) as view:
+        describer = RecordDescriber(view, token, own_department.name)
+        items, following = ledger_search.list_decisions(
+            own_department, view, token, query, describer
+        )
+        return DecisionPage(items=items, next=following)
 
 
 @router.get("/records/{record_id}", dependencies=[Consistent])
