@@ -5,9 +5,9 @@ from datetime import datetime, tzinfo
 
 from audit.mirror import Mirror
 from audit.report.content import BULK_LOOKUP_ROWS, Access, Emergency
-from audit.sql.time_zones import to_local
 from common.error_codes import ERROR_CODES
 from common.i18n import N_, Language
+from common.time_zones import to_local
 from contracts.limits import ROWS_MIN
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title

@@ -14,11 +14,11 @@ from audit.report.highlights import select_highlights
 from audit.report.sections import ATTRIBUTION, MARKS, SECTIONS
 from audit.report.sheets import tabulate_sections
 from audit.sql.queries import NAMED_QUERIES
-from audit.sql.time_zones import is_day_start, to_local
 from common.bidi import isolate_in_html
 from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, N_, Language, load_translations
 from common.statistics.metrics import compute_figures
+from common.time_zones import is_day_start, to_local
 from common.workbook import Sheet, Value, render_workbook
 from contracts.text_formatting import escape_control_characters
 from ledger.timestamps import format_rfc3339, to_datetime

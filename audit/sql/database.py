@@ -15,8 +15,9 @@ import duckdb
 from audit.sql.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
 from audit.sql.queries import ACTOR_HINT, NamedQuery
 from audit.sql.tables import SCHEMA, Row, Tables
-from audit.sql.time_zones import list_intervals, parse_time_zone
+from audit.sql.time_zones import list_intervals
 from common.statistics.usage_stats import ALL_TIME
+from common.time_zones import parse_time_zone
 
 NO_LIMITS: Mapping[str, str] = {}
 

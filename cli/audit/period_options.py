@@ -5,8 +5,8 @@ from typing import Any
 
 import click
 
-from audit.sql.time_zones import parse_time_zone
 from cli.output import TimestampType
+from common.time_zones import parse_time_zone
 
 Bound = int | datetime
 """Unix milliseconds, or a local time whose zone is not known yet."""

@@ -14,13 +14,13 @@ from audit.mirror import Mirror
 from audit.sql.database import Database, QueryError, QueryResult
 from audit.sql.queries import NAMED_QUERIES, NamedQuery
 from audit.sql.tables import SCHEMA
-from audit.sql.time_zones import get_day_start_ms
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.audit.period_options import BoundType, resolve_bound, time_zone_option
 from cli.output import CommandError, Output, output_options
 from common.click_help import CommandWithLists
 from common.id_prefix import normalize_id
 from common.statistics.usage_stats import ALL_TIME
+from common.time_zones import get_day_start_ms
 from ledger.timestamps import format_rfc3339
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
