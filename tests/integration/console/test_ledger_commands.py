@@ -1,6 +1,7 @@
 """`concordat ledger`, against a running consortium."""
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 
@@ -41,6 +42,25 @@ def test_log_lists_the_newest_record_first(node: DevConsortium) -> None:
     _, record_id = look_up(node)
     text = invoke(node, "ledger log --kind exchange.receipts -n 2").stdout
     assert text.startswith(f"record {record_id}\n") and text.count("states that it accepted ") == 2
+
+
+@pytest.mark.parametrize("options", ["", "--department registry"])
+def test_log_folds_routine_records_into_a_line_with_the_command_that_lists_them(
+    node: DevConsortium, options: str
+) -> None:
+    _, record_id = look_up(node)
+    first, decision = invoke(node, f"ledger log --oneline -n 1 {options}").stdout.splitlines()
+    match = re.fullmatch(r"\.\.\. (\d+) routine records?: (concordat .*)", first)
+    assert match is not None and "states that" not in decision
+    opened = invoke(node, f"{match[2]} --oneline -n 999").stdout
+    assert record_id[:16] in opened and len(opened.splitlines()) == int(match[1])
+
+
+def test_log_lists_every_record_on_request_and_for_scripts(node: DevConsortium) -> None:
+    _, record_id = look_up(node)
+    assert f"record {record_id}" in invoke(node, "ledger log --all").stdout
+    records = json.loads(invoke(node, "ledger log --format json").stdout)
+    assert record_id in [record["record_id"] for record in records]
 
 
 def test_log_filters_by_author_and_group_of_kinds(node: DevConsortium) -> None:

@@ -1,11 +1,13 @@
 """The Ledger pages and their API, on real nodes."""
 
+import asyncio
 import html
 import re
 from pathlib import Path
 from typing import Any
 
 import httpx2
+import lxml.html
 import pytest
 from support.api_caller import Caller
 from support.console_client import ConsoleClient, console_session
@@ -58,7 +60,7 @@ def test_pages_list_each_record_once_whichever_bound_ends_them(
                     for each in reversed(records)
                     if each["kind"].startswith(kind) and each["department"].startswith(author)
                 ]
-                query = f"?kind={kind}&department={author}&cursor={records[-1]['leaf_index']}"
+                query = f"?kind={kind}&department={author}&leaves=0-{records[-1]['leaf_index']}"
                 assert expected and await list_all_ids(visit, query) == expected
         forwards, cursor = [], "0"
         while cursor:
@@ -66,6 +68,27 @@ def test_pages_list_each_record_once_whichever_bound_ends_them(
             forwards += page["items"]
             cursor = page["next"]
         assert forwards[: len(records)] == records
+
+    run(tmp_path, scenario)
+
+
+def test_first_page_reaches_the_decisions_behind_a_run_that_can_be_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        receipts = {(await look_up(pair))[1] for _ in range(8)}
+        monkeypatch.setattr(ledger_search, "SCAN_LEAVES_MAX", 12)
+        async with console_session(pair.provider, "steward") as visit:
+            page = await visit("/console/ledger")
+            while pair.grant_id.hex() not in list_ids(page):  # until the index has caught up
+                await asyncio.sleep(0.1)
+                page = await visit("/console/ledger")
+            document = lxml.html.document_fromstring(page.text)
+            folded = document.find_class("routine")[0]
+            assert "states that" not in "".join(document.xpath("//section/ol/li/a/text()"))  # type: ignore[arg-type]
+            opened = await list_all_ids(visit, folded.findall(".//p/a")[0].attrib["href"])
+        assert folded.findtext(".//summary", "").strip() == f"{len(opened)} routine records"
+        assert receipts <= set(opened)
 
     run(tmp_path, scenario)
 
@@ -129,6 +152,7 @@ def test_invalid_input_is_explained(tmp_path: Path) -> None:
             "?kind=gr": "not a record kind",
             "?department=住建": "not a department",
             "?cursor=-1": "malformed",
+            "?leaves=7": "unknown value",
             "/blocks/" + "9" * 30: "",
             "/records/xyz": "hexadecimal",
         }

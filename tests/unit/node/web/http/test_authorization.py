@@ -55,7 +55,8 @@ ROUTES_BY_ROLES = {
         GET /v1/grants/{grant_id}/history, GET /v1/emergencies, GET /v1/proposals,
         GET /v1/proposals/{proposal_id}, GET /v1/calendar, GET /v1/vocabulary,
         GET /v1/policies/schema, GET /v1/policies/{publisher}/{name}, GET /v1/usage/summary,
-        GET /v1/usage/timeseries, GET /v1/alerts, GET /v1/records, GET /v1/ledger/search""",
+        GET /v1/usage/timeseries, GET /v1/alerts, GET /v1/records, GET /v1/ledger/search,
+        GET /v1/ledger/decisions""",
     "steward auditor": """
         GET /v1/exchanges, GET /v1/ledger/entries, GET /v1/ledger/statements,
         GET /v1/openings""",
