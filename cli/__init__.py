@@ -10,6 +10,7 @@ Start at `main`, which maps each command to its module. The shared modules are:
     service_source  the same for a REST or SOAP service
     subject_fields  asks which fields hold the resident number, and checks their columns
     file_options    options for a source and its file settings
+    time_options    options that take a local date or time
     prompts         interactive prompts, which options can replace
     proof_files     options and file handling of commands for proofs
     grant_text      grants and their terms as text

@@ -7,7 +7,7 @@ from datetime import UTC, date, tzinfo
 from numbers import Number
 from typing import Any
 
-from ledger.timestamps import format_rfc3339
+from ledger.timestamps import END_NAMES, format_rfc3339, get_last_valid_ms
 
 UNIX_MS_MIN = 10**12
 """Millisecond values from this one (September 2001) up are timestamps; smaller ones durations."""
@@ -41,6 +41,16 @@ def format_times(
                     format_rfc3339(time_ms, timespec=timespec, zone=zone) if time_ms else ""
                 )
     return names, cells
+
+
+def show_last_valid_times(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> list[list[Any]]:
+    """Replace each deadline and expiry with the time that is displayed for it."""
+
+    def convert(name: str, value: Any) -> Any:
+        is_end = name.endswith(END_NAMES) and is_timestamp(name, value)
+        return get_last_valid_ms(value) if is_end else value
+
+    return [list(map(convert, columns, row)) for row in rows]
 
 
 def flatten(item: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:

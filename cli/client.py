@@ -3,6 +3,8 @@
 import os
 import re
 from collections.abc import Iterator
+from datetime import UTC, tzinfo
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +19,7 @@ from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, tr
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
+from common.time_zones import parse_time_zone
 from common.tokens import InvalidToken, read_token, warn_about_expiry
 
 CHECK_TIMEOUT_S = 3_600.0
@@ -77,6 +80,19 @@ class Client:
             identity = describe_identity(self.get("/v1/whoami"))
             error_console.print(f"{self.announcement} {identity} at {self.url}")
             self.announcement = None
+
+    @cached_property
+    def zone(self) -> tzinfo:
+        """The time zone of the node's pages, so that a deadline is on the same day here."""
+        name = self.get("/v1/whoami")["time_zone"]
+        try:
+            return parse_time_zone(name)
+        except ValueError:
+            error_console.print(
+                f"warning: this machine does not know the node's time zone {name}, so dates are "
+                "in UTC. Install the package tzdata."
+            )
+            return UTC
 
     def get(self, path: str, **parameters: Any) -> Any:
         """Send a GET request and return the JSON response."""

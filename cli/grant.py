@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Callable
+from datetime import tzinfo
 from functools import partial
 from typing import Any
 
@@ -26,7 +27,6 @@ from cli.grant_text import (
 from cli.output import (
     CommandError,
     Output,
-    TimestampType,
     console,
     error_console,
     output_options,
@@ -35,6 +35,7 @@ from cli.output import (
 )
 from cli.prompts import confirm_on_terminal
 from cli.terms import resolve_term
+from cli.time_options import Bound, BoundType, resolve_bound, resolve_end
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
 from common.click_options import add_options
@@ -146,10 +147,9 @@ def request_options(
         ),
         click.option(
             "--deferred-until",
-            "deferred_until_ms",
-            type=TimestampType(),
-            help="Hide exchanges from data subjects until this time (UTC), such as 2027-06-30. "
-            "They are disclosed 36 hours later.",
+            type=BoundType(),
+            help="Hide exchanges from data subjects until this time, or the start of this day, in "
+            "the node's time zone. They are disclosed 36 hours later.",
         ),
     )
     return add_options(command, *options)
@@ -191,16 +191,17 @@ def _submit(
     pending, version = details["pending"], details["version"]
     is_amending = pending is not None and pending["version"] != version
     if amended is None or is_amending:
-        print_changes(details)
+        print_changes(details, writer.client.zone)
     elif version > amended["version"]:  # a policy has already decided
-        _print_changes(f"version {version} is approved", amended, details)
+        _print_changes(f"version {version} is approved", amended, details, writer.client.zone)
     else:
         console.print(f"version {version} still applies; see: concordat grant history {short_id}")
     is_broad = {"search", "export", "call"} & set(details["modes"])
     if is_broad and details["allows_exchange"] and not is_amending:
         console.print(f"{details['consumer']} {describe_scope(details)}", markup=False)
     if next_action is not None:
-        console.print(f"next: {format_next_action(next_action)}, for example with:")
+        step = format_next_action(next_action, writer.client.zone)
+        console.print(f"next: {step}, for example with:")
         console.print(f"  concordat {NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}")
         is_ordinary_request = grant_id is None and details["emergency"] is None
         if is_ordinary_request and _has_policy(writer.client, details):
@@ -279,14 +280,15 @@ def grant_list(url: str, token: str | None, output: Output, **filters: Any) -> N
     \b
     concordat grant list --provider civil-affairs --status requested
     """
-    items = list(connect(url, token).pages("/v1/grants", **filters))
+    client = connect(url, token)
+    items = list(client.pages("/v1/grants", **filters))
     rows = [
         (
             item["grant_id"][:16],
             f"{item['provider']}/{item['dataset']}",
             item["consumer"],
             format_status(item),
-            format_next_action(item["next_action"]),
+            format_next_action(item["next_action"], client.zone),
             term_title(item["purpose"]),
             ", ".join(item["modes"]) + (" (filtered)" if item["row_filter"] else ""),
             item["exchanges"],
@@ -314,8 +316,9 @@ def grant_list(url: str, token: str | None, output: Output, **filters: Any) -> N
 @output_options
 def grant_show(url: str, token: str | None, grant_id: str, output: Output) -> None:
     """Show a grant, and whether it allows an exchange now."""
-    details = connect(url, token).get(f"/v1/grants/{grant_id}")
-    output.result(details, lambda: print_grant(details))
+    client = connect(url, token)
+    details = client.get(f"/v1/grants/{grant_id}")
+    output.result(details, lambda: print_grant(details, client.zone))
 
 
 @grant.command("request")
@@ -366,7 +369,7 @@ def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
     if all(get_source(name) is ParameterSource.DEFAULT for name in options):
         raise click.UsageError("say what to change, such as --add-field NAME or --days 365")
     current = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
-    body = build_amendment(current, options)
+    body = build_amendment(current, options, writer.client.zone)
     if writer.dry_run and writer.output.is_table:
         preview = current | body
         now_ms = time.time_ns() // 1_000_000  # the node's clock decides when it is submitted
@@ -374,13 +377,13 @@ def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
             preview["valid_until_ms"] = now_ms + body["valid_for_ms"]
         is_renewal = "valid_for_ms" in body or body["valid_until_ms"] > current["valid_until_ms"]
         preview["valid_from_ms"] = now_ms if is_renewal else min(now_ms, current["valid_from_ms"])
-        _print_changes("the amendment would change", current, preview)
+        _print_changes("the amendment would change", current, preview, writer.client.zone)
     _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id, amended=current)
 
 
-def _print_changes(heading: str, old: dict[str, Any], new: dict[str, Any]) -> None:
+def _print_changes(heading: str, old: dict[str, Any], new: dict[str, Any], zone: tzinfo) -> None:
     console.print(f"{heading}:")
-    for change in list_term_changes(old, new) or ["no term changes"]:
+    for change in list_term_changes(old, new, zone) or ["no term changes"]:
         console.print(f"  {change}", markup=False)
 
 
@@ -390,10 +393,11 @@ def _print_changes(heading: str, old: dict[str, Any], new: dict[str, Any]) -> No
 @output_options
 def grant_history(url: str, token: str | None, grant_id: str, output: Output) -> None:
     """Show every action on a grant and who took it."""
-    items = list(connect(url, token).pages(f"/v1/grants/{grant_id}/history"))
+    client = connect(url, token)
+    items = list(client.pages(f"/v1/grants/{grant_id}/history"))
     rows = [
         (
-            format_time(item["created_ms"]),
+            format_time(item["created_ms"], client.zone),
             item["kind"],
             item["department"],
             item["actor"],
@@ -428,7 +432,9 @@ def _limit_option(name: str, noun: str) -> Callable[..., Any]:
 @_mode_option("Approve only this access mode; repeatable.")
 @_where_option("Add a condition to the requested row filter")
 @click.option(
-    "--until", "until_ms", type=TimestampType(), help="An earlier expiry (UTC), such as 2027-06-30."
+    "--until",
+    type=BoundType(),
+    help="An earlier last day in the node's time zone, such as 2027-06-30, or a time.",
 )
 @_limit_option("--exchanges-max", "exchanges")
 @_limit_option("--rows-max", "rows")
@@ -444,7 +450,7 @@ def grant_approve(
     names: tuple[str, ...],
     modes: tuple[str, ...],
     row_filter: list[dict[str, Any]],
-    until_ms: int | None,
+    until: Bound | None,
     per_day: int | None,
     no_onward: bool,
     version: int | None,
@@ -465,8 +471,8 @@ def grant_approve(
         restrictions["modes"] = list(modes)
     if row_filter:
         restrictions["row_filter"] = row_filter
-    if until_ms is not None:
-        restrictions["valid_until_ms"] = until_ms
+    if until is not None:
+        restrictions["valid_until_ms"] = resolve_end(until, writer.client.zone)
     if no_onward:
         restrictions["onward"] = False
     tighter_limits = {name: value for name, value in limits.items() if value}
@@ -481,16 +487,20 @@ def grant_approve(
 @grant.command("defer")
 @click.argument("grant_id", type=normalize_id)
 @click.option(
-    "--until", "until_ms", type=TimestampType(), required=True, help="In UTC, such as 2027-06-30."
+    "--until",
+    type=BoundType(),
+    required=True,
+    help="The day on whose start the deferral ends, such as 2027-06-30, or a time. Both are in the "
+    "node's time zone.",
 )
 @click.option("--reason", required=True, help="The reason; visible to all members.")
 @write_command
-def grant_defer(writer: Writer, grant_id: str, until_ms: int, reason: str) -> None:
+def grant_defer(writer: Writer, grant_id: str, until: Bound, reason: str) -> None:
     """Change when data subjects see a deferred grant's exchanges.
 
     The provider and the co-approvers can do this until that time has passed.
     """
-    body = {"until_ms": until_ms, "reason": reason}
+    body = {"until_ms": resolve_bound(until, writer.client.zone), "reason": reason}
     _submit(writer, f"/v1/grants/{grant_id}/defer", body, grant_id)
 
 
@@ -539,7 +549,7 @@ def _confirm_version(
         version = details["pending"]["version"]
         print_summary(
             f"version {version} of grant {details['grant_id']}",
-            summarize_version(details, restrictions),
+            summarize_version(details, writer.client.zone, restrictions),
         )
         writer.client.announce()
         click.confirm(f"{action.capitalize()} version {version}?", abort=True)
@@ -647,7 +657,8 @@ def emergency_confirm(writer: Writer, grant_id: str) -> None:
     """
     if writer.output.is_table:
         details = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
-        print_summary(f"emergency {details['grant_id']}", summarize_version(details))
+        summary = summarize_version(details, writer.client.zone)
+        print_summary(f"emergency {details['grant_id']}", summary)
         if not writer.dry_run:
             confirm_on_terminal("Confirm the emergency?")
     _submit(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
@@ -715,12 +726,12 @@ def _build_request_body(
     disclosure: dict[str, Any] = {}
     if options["applications"] and options["no_applications"]:
         raise click.UsageError("--application and --no-applications are mutually exclusive")
-    if options["folded"] and options["deferred_until_ms"]:
+    if options["folded"] and options["deferred_until"]:
         raise click.UsageError("--folded and --deferred-until are mutually exclusive")
     if options["folded"]:
         disclosure = {"disclosure": "folded"}
-    elif options["deferred_until_ms"]:
-        until_ms = options["deferred_until_ms"]
+    elif options["deferred_until"]:
+        until_ms = resolve_bound(options["deferred_until"], client.zone)
         disclosure = {"disclosure": "deferred", "deferred_until_ms": until_ms}
     return {
         "provider": provider,

@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Callable
+from datetime import tzinfo
 from typing import Any
 
 import click
 
 from cli.grant_text import HOUR_MS
-from cli.output import TimestampType
+from cli.time_options import BoundType, resolve_end
 from common.click_options import add_options
 from contracts.access_modes import TABLE_MODES
 from contracts.calendars import DAY_MS
@@ -45,7 +46,11 @@ def amendment_options(command: Callable[..., None]) -> Callable[..., None]:
         click.option("--legal-reference", help="The law and its section; '' clears it."),
         click.option("--days", type=click.IntRange(0, 3650), help="Renew for this long from now."),
         click.option("--hours", type=click.IntRange(0, 23), help="Added to --days."),
-        click.option("--until", type=TimestampType(), help="A new end (UTC), such as 2027-06-30."),
+        click.option(
+            "--until",
+            type=BoundType(),
+            help="A new last day in the node's time zone, such as 2027-06-30, or a time.",
+        ),
     ]
     for name, noun in (_QUOTAS | {"per_day": "exchanges per day, as the rate limit"}).items():
         flag, text = f"--{name.replace('_', '-')}", f"Maximum number of {noun}; 0 for no limit."
@@ -60,7 +65,9 @@ def amendment_options(command: Callable[..., None]) -> Callable[..., None]:
     return add_options(command, *options)
 
 
-def build_amendment(current: dict[str, Any], options: dict[str, Any]) -> dict[str, Any]:
+def build_amendment(
+    current: dict[str, Any], options: dict[str, Any], zone: tzinfo
+) -> dict[str, Any]:
     """Return the request body that applies the options to a grant, as the API returns it.
 
     Raises:
@@ -91,7 +98,7 @@ def build_amendment(current: dict[str, Any], options: dict[str, Any]) -> dict[st
         del body["valid_until_ms"]
         body["valid_for_ms"] = (options["days"] or 0) * DAY_MS + (options["hours"] or 0) * HOUR_MS
     elif options["until"] is not None:
-        body["valid_until_ms"] = options["until"]
+        body["valid_until_ms"] = resolve_end(options["until"], zone)
     return body
 
 

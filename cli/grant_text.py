@@ -1,6 +1,7 @@
 """Formats the API's grants as text for `concordat grant` and `concordat emergency`."""
 
 import json
+from datetime import tzinfo
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,7 +21,7 @@ from common.terms.rows import Row
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
 from contracts.text_formatting import format_count
-from ledger.timestamps import format_time
+from ledger.timestamps import format_end, format_time
 
 HOUR_MS = 3_600_000
 
@@ -36,10 +37,12 @@ def _parse_terms(details: dict[str, Any], version: dict[str, Any]) -> GrantReque
         raise CommandError(f"invalid terms: {error}", "Correct the options.") from None
 
 
-def _list_terms(details: dict[str, Any], pending: GrantRequest | None = None) -> list[Row]:
+def _list_terms(
+    details: dict[str, Any], zone: tzinfo, pending: GrantRequest | None = None
+) -> list[Row]:
     """Describe the current terms of a grant, or else these terms of its pending version."""
     describer = GrantDescriber(
-        language=Language("en"),
+        language=Language("en", zone),
         consumer=details["consumer"],
         situation=details["emergency"]["situation"] if details["emergency"] else "",
         in_my_data=details["in_my_data"],
@@ -80,20 +83,20 @@ def _get_pending_terms(
     return narrowed
 
 
-def list_term_changes(details: dict[str, Any], new: dict[str, Any]) -> list[str]:
+def list_term_changes(details: dict[str, Any], new: dict[str, Any], zone: tzinfo) -> list[str]:
     """Return the lines that show how the terms `new` differ from a grant's current ones."""
     amended = details | {"pending": {"request": new}}
     lines = []
-    for row in _list_terms(amended, _parse_terms(details, new)):
+    for row in _list_terms(amended, zone, _parse_terms(details, new)):
         if row.changes:
             lines.append(f"{row.label}: {collapse_whitespace(row.text)}")
             lines += [f"  {collapse_whitespace(change)}" for change in row.changes]
     return lines
 
 
-def print_changes(details: dict[str, Any]) -> None:
+def print_changes(details: dict[str, Any], zone: tzinfo) -> None:
     """Print the terms that an amendment or a partial approval changes, if there is one."""
-    terms = _list_terms(details, _get_pending_terms(details))
+    terms = _list_terms(details, zone, _get_pending_terms(details))
     rows = [row for row in terms if row.changes]
     pending = details["pending"]
     if pending is not None and (rows or pending["version"] != details["version"]):
@@ -104,11 +107,11 @@ def print_changes(details: dict[str, Any]) -> None:
         print_summary("less than requested:", summarize_rows(rows))
 
 
-def print_grant(details: dict[str, Any]) -> None:
+def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
     """Print the output of `grant show`."""
-    print_summary(f"grant {details['grant_id']}", _summarize_grant(details))
+    print_summary(f"grant {details['grant_id']}", _summarize_grant(details, zone))
     if details["pending"] is not None:
-        print_changes(details)
+        print_changes(details, zone)
     if details["exchanges"]:
         print_wrapped(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
         if details["limits"]["rows_max"] or details["limits"]["size_bytes_max"]:
@@ -129,7 +132,7 @@ def _format_availability(details: dict[str, Any]) -> str:
     )
 
 
-def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
+def _summarize_grant(details: dict[str, Any], zone: tzinfo) -> dict[str, str | list[str] | None]:
     """Return the labelled lines of `grant show`."""
     usage = []
     if details["exchanges"]:
@@ -148,28 +151,30 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
         "Status": f"{details['status']}, version {details['version']}",
         "Reason": details["reason"],
         "Exchanges": _format_availability(details),
-        "Next": format_next_action(details["next_action"]),
-        **summarize_rows(_list_terms(details)),
+        "Next": format_next_action(details["next_action"], zone),
+        **summarize_rows(_list_terms(details, zone)),
         "Scope": describe_scope(details),
         "Co-approvers": ", ".join(details["co_approvers"]),
         "Suspended by": ", ".join(details["suspended_by"]),
-        "Requested": _format_event(details["requested"]),
-        "Decided": None if is_undecided else _format_event(details["decided"]),
+        "Requested": _format_event(details["requested"], zone),
+        "Decided": None if is_undecided else _format_event(details["decided"], zone),
         **_summarize_pending(details),
-        **_summarize_emergency(details["emergency"]),
+        **_summarize_emergency(details["emergency"], zone),
         "Usage": stated_usage if usage else None,
-        **_summarize_retention(details["retention"]),
+        **_summarize_retention(details["retention"], zone),
     }
 
 
-def _summarize_retention(retention: dict[str, Any]) -> dict[str, str | list[str] | None]:
+def _summarize_retention(
+    retention: dict[str, Any], zone: tzinfo
+) -> dict[str, str | list[str] | None]:
     until_ms = retention["expired_until_ms"]
     return {
         "Retention": f"{retention['retention_ms'] / DAY_MS:g} days",
         "Legal holds": [
-            f"{_format_event(hold['event'])}: {hold['reason']}" for hold in retention["holds"]
+            f"{_format_event(hold['event'], zone)}: {hold['reason']}" for hold in retention["holds"]
         ],
-        "Expired": f"receipts before {format_time(until_ms)}" if until_ms else None,
+        "Expired": f"receipts before {format_time(until_ms, zone)}" if until_ms else None,
         "Destruction unconfirmed": [
             f"{each['department']}, node {each['node_id'][:16]}"
             for each in retention["unconfirmed"]
@@ -199,17 +204,17 @@ def _summarize_pending(details: dict[str, Any]) -> dict[str, str | list[str]]:
     }
 
 
-def _summarize_emergency(emergency: dict[str, Any] | None) -> dict[str, str | None]:
+def _summarize_emergency(emergency: dict[str, Any] | None, zone: tzinfo) -> dict[str, str | None]:
     if emergency is None:
         return {}
     return {
-        "Confirmed": emergency["confirmed"] and _format_event(emergency["confirmed"]),
+        "Confirmed": emergency["confirmed"] and _format_event(emergency["confirmed"], zone),
         "Review": emergency["verdict"] and f"{emergency['verdict']}: {emergency['findings']}",
     }
 
 
-def _format_event(event: dict[str, Any]) -> str:
-    return f"{format_time(event['time_ms'])} by {event['department']} ({event['actor']})"
+def _format_event(event: dict[str, Any], zone: tzinfo) -> str:
+    return f"{format_time(event['time_ms'], zone)} by {event['department']} ({event['actor']})"
 
 
 def extract_comment(body: dict[str, Any]) -> str:
@@ -220,7 +225,7 @@ def extract_comment(body: dict[str, Any]) -> str:
 
 
 def summarize_version(
-    details: dict[str, Any], restrictions: dict[str, Any] | None = None
+    details: dict[str, Any], zone: tzinfo, restrictions: dict[str, Any] | None = None
 ) -> dict[str, list[str]]:
     """Return all terms that await a decision, with their changes.
 
@@ -231,7 +236,7 @@ def summarize_version(
         CommandError: The restrictions have nothing in common with the terms.
     """
     pending = _get_pending_terms(details, restrictions)
-    return summarize_rows(_list_terms(details, pending)) | _summarize_effect(details, pending)
+    return summarize_rows(_list_terms(details, zone, pending)) | _summarize_effect(details, pending)
 
 
 def _summarize_effect(
@@ -254,7 +259,7 @@ def format_status(item: dict[str, Any]) -> str:
     return str(item["status"])
 
 
-def format_next_action(next_action: dict[str, Any] | None) -> str:
+def format_next_action(next_action: dict[str, Any] | None, zone: tzinfo) -> str:
     """Describe who must act next, how, and by when."""
     if next_action is None:
         return ""
@@ -263,4 +268,4 @@ def format_next_action(next_action: dict[str, Any] | None) -> str:
     if next_action["due_ms"] is None:
         return summary
     overdue = " (overdue)" if next_action["overdue"] else ""
-    return f"{summary} by {format_time(next_action['due_ms'])}{overdue}"
+    return f"{summary} by {format_end(next_action['due_ms'], zone)}{overdue}"

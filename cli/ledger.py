@@ -5,6 +5,7 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from datetime import tzinfo
 from functools import reduce
 from itertools import groupby, islice
 from typing import Any
@@ -113,7 +114,9 @@ def ledger_log(
         listed = client.pages("/v1/records", limit=min(max_count, PAGE_RECORDS_MAX), **filters)
         records = list(islice((each for each in listed if each["height"] <= height), max_count))
     if not follow:
-        output.result(records, lambda: _print_log(records, oneline=oneline, author=department))
+        output.result(
+            records, lambda: _print_log(records, client.zone, oneline=oneline, author=department)
+        )
         if not records:
             error_console.print("No record matches.")
         _print_verification_hint(client)
@@ -123,7 +126,7 @@ def ledger_log(
         if output.is_json:
             click.echo(json.dumps(record))
         else:
-            _print_log([record], oneline=oneline)
+            _print_log([record], client.zone, oneline=oneline)
 
     _print_verification_hint(client)
     for record in reversed(records):
@@ -187,10 +190,12 @@ def ledger_show(url: str, token: str | None, identifier: str, output: Output) ->
     block = client.get(f"/v1/blocks/{found['height']}")
     if found["record_id"] is None:
         block["records"] = list(client.pages("/v1/records", height=block["height"]))
-        output.result(block, lambda: _print_block(block))
+        output.result(block, lambda: _print_block(block, client.zone))
     else:
         record = client.get(f"/v1/records/{found['record_id']}")
-        output.result(record, lambda: _print_record(record, block, found["exchange_id"]))
+        output.result(
+            record, lambda: _print_record(record, block, found["exchange_id"], client.zone)
+        )
     _print_verification_hint(client)
 
 
@@ -201,15 +206,19 @@ def _print_verification_hint(client: Client) -> None:
     )
 
 
-def _print_log(records: Iterable[Record], *, oneline: bool, author: str | None = None) -> None:
+def _print_log(
+    records: Iterable[Record], zone: tzinfo, *, oneline: bool, author: str | None = None
+) -> None:
     for record in records:
         if _is_run(record):
-            console.print(_describe_run(record, author), style="dim", end="\n" if oneline else "\n\n")
+            console.print(
+                _describe_run(record, author), style="dim", end="\n" if oneline else "\n\n"
+            )
         elif oneline:
             console.print(record["record_id"][:16], style="yellow", end=" ")
             console.print(collapse_whitespace(record["summary"]))
         else:
-            _print_entry(record, {})
+            _print_entry(record, {}, zone)
 
 
 def _describe_run(run: Record, author: str | None) -> str:
@@ -223,10 +232,10 @@ def _describe_run(run: Record, author: str | None) -> str:
     return f"... {amount}: concordat ledger log {options}"
 
 
-def _print_entry(record: Record, details: dict[str, str | None]) -> None:
+def _print_entry(record: Record, details: dict[str, str | None], zone: tzinfo) -> None:
     headers = {
         "Author": f"{record['department']} <{record['actor']}>",
-        "Date": format_time(record["created_ms"]),
+        "Date": format_time(record["created_ms"], zone),
         "Block": str(record["height"]),
     }
     _print_headers(f"record {record['record_id']}", {"Kind": record["kind"], **headers, **details})
@@ -234,33 +243,35 @@ def _print_entry(record: Record, details: dict[str, str | None]) -> None:
     console.print()
 
 
-def _print_record(record: Record, block: dict[str, Any], exchange_id: str | None) -> None:
+def _print_record(
+    record: Record, block: dict[str, Any], exchange_id: str | None, zone: tzinfo
+) -> None:
     details = {
         "Certified": _format_signers(block),
         "Exchange": exchange_id,
         "Key": record["key"],
         "Signature": record["signature"],
     }
-    _print_entry(record, details)
+    _print_entry(record, details, zone)
     body = dict(record["body"])
     if "lines" in body:
         body["lines"] = dict(enumerate(body["lines"], 1))
-    print_fields("Fields", flatten(body))
+    print_fields("Fields", flatten(body), zone)
     if record["attached"] is not None:
         print_fields("Attachment", record["attached"])
     console.print()
 
 
-def _print_block(block: dict[str, Any]) -> None:
+def _print_block(block: dict[str, Any], zone: tzinfo) -> None:
     headers = {
         "Hash": block["hash"],
         "Previous": block["previous_hash"],
-        "Date": format_time(block["time_ms"]),
+        "Date": format_time(block["time_ms"], zone),
         "Certified": _format_signers(block),
         "Records": str(block["record_count"]),
     }
     _print_headers(f"block {block['height']}", headers)
-    _print_log(block["records"], oneline=False)
+    _print_log(block["records"], zone, oneline=False)
 
 
 def _format_signers(block: dict[str, Any]) -> str:

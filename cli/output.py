@@ -20,7 +20,7 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.text import Text
 
-from cli.cells import flatten, format_times, is_timestamp, to_csv, to_json
+from cli.cells import flatten, format_times, is_timestamp, show_last_valid_times, to_csv, to_json
 from cli.files import open_output_file
 from cli.lazy_group import ContextOption
 from common import terminal
@@ -29,7 +29,7 @@ from common.click_options import JsonOption
 from common.csv_text import format_csv_row
 from contracts.vocabularies import term_title
 from ledger.codec import DECEPTIVE_CHARACTER
-from ledger.timestamps import format_time
+from ledger.timestamps import END_NAMES, format_end, format_time
 
 PROGRESS_INTERVAL_S = 10
 """Time between progress lines when standard error is not a terminal."""
@@ -147,7 +147,8 @@ class Output:
         """Print rows as a table, as CSV, or as a JSON object with `title`, `notes` and `rows`.
 
         In a table and in CSV, a column of timestamps `NAME_ms` becomes `NAME` in ISO 8601. A table
-        also abbreviates ids. JSON keeps names and values as they are, like the HTTP API.
+        also abbreviates ids, and shows the last second of a deadline.
+        JSON keeps names and values as they are, like the HTTP API.
 
         Args:
             notes: Lines below the table. With CSV, they go to standard error.
@@ -159,7 +160,9 @@ class Output:
             self.json({"title": title, "notes": list(notes), **(extra or {}), "rows": items})
             return
         if self.is_table:
-            columns, rows = format_times(columns, rows, timespec="seconds", zone=zone)
+            columns, rows = format_times(
+                columns, show_last_valid_times(columns, rows), timespec="seconds", zone=zone
+            )
             with self._redirect():
                 print_table(title, columns, [list(map(_abbreviate, row)) for row in rows])
                 print_rounding_note(columns)
@@ -362,9 +365,9 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]
     terminal.print_table(title, columns, [list(map(format_value, row)) for row in rows])
 
 
-def print_fields(title: str, values: Mapping[str, Any]) -> None:
+def print_fields(title: str, values: Mapping[str, Any], zone: tzinfo = UTC) -> None:
     """Print one JSON object as labelled lines."""
-    fields = (_format_field(*item) for item in values.items())
+    fields = (_format_field(*item, zone) for item in values.items())
     print_summary(title, {name: format_value(value) or "none" for name, value in fields})
 
 
@@ -393,10 +396,11 @@ def format_value(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def _format_field(name: str, value: Any) -> tuple[str, Any]:
+def _format_field(name: str, value: Any, zone: tzinfo = UTC) -> tuple[str, Any]:
     """Format a field for display: a timestamp as a date, and a limit of 0 as "no limit"."""
     if is_timestamp(name, value):
-        return name.removesuffix("_ms"), format_time(value)
+        format_timestamp = format_end if name.endswith(END_NAMES) else format_time
+        return name.removesuffix("_ms"), format_timestamp(value, zone)
     return name, "no limit" if name.endswith("_max") and value == 0 else value
 
 

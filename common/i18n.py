@@ -7,6 +7,7 @@ import io
 import re
 import unicodedata
 from collections.abc import Iterable, Mapping
+from datetime import UTC, tzinfo
 from functools import cache
 from gettext import NullTranslations
 from pathlib import Path
@@ -23,7 +24,7 @@ from contracts.calendars import DAY_MS
 from contracts.limits import Hours, Limits
 from contracts.row_filters import RowCondition, RowFilter
 from contracts.vocabularies import DEFAULT_TERMS, Terms, term_title
-from ledger.timestamps import format_time
+from ledger.timestamps import format_time, get_last_valid_ms
 from ledger.translations import Translations, lookup
 
 LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}
@@ -151,9 +152,10 @@ def _escape_quotes(value: str) -> str:
 class Language:
     """Translates messages, and selects among the translations on the ledger, for one language."""
 
-    def __init__(self, tag: str) -> None:
-        """Load the message catalogue. `tag` is a key of `LOCALES`."""
+    def __init__(self, tag: str, zone: tzinfo = UTC) -> None:
+        """Load the message catalogue. `tag` is a key of `LOCALES`, and `zone` is for display."""
         self.tag = tag
+        self.zone = zone
         self.locale = Locale.parse(LOCALES[tag])
         self.ranges = LANGUAGE_RANGES[tag]
         self.translations = load_translations(tag)
@@ -283,6 +285,10 @@ class Language:
                 parts.append(format_unit(count, f"duration-{unit}", locale=self.locale))
         return " ".join(parts) or "0"
 
-    def format_boundary(self, time_ms: int, *, is_end: bool = False) -> str:
-        """Format the start or the exclusive end of a period, in UTC."""
-        return format_time(time_ms)
+    def format_datetime(self, time_ms: int) -> str:
+        """Format a time with year, seconds and zone."""
+        return format_time(time_ms, self.zone)
+
+    def format_end(self, end_ms: int) -> str:
+        """Format the last second of a period, given its exclusive end."""
+        return self.format_datetime(get_last_valid_ms(end_ms))

@@ -1,8 +1,11 @@
 """Time zones by name, and the boundaries of local days."""
 
+import os
 import re
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from difflib import get_close_matches
+from functools import cache
 from zoneinfo import ZoneInfo, available_timezones
 
 from contracts.calendars import offset_ms
@@ -32,6 +35,25 @@ def parse_time_zone(name: str) -> tzinfo:
     for similar in get_close_matches(name.lower(), known, n=1, cutoff=0.7):
         message += f" Did you mean {known[similar]}?"
     raise ValueError(message)
+
+
+@cache
+def get_system_time_zone() -> tzinfo:
+    """Return this machine's time zone, or its current offset if the zone has no known name.
+
+    Unlike Python's local time, the result has a name that another machine can parse.
+    """
+    name = os.environ.get("TZ", "").removeprefix(":") or "/etc/localtime"
+    if name.startswith("/"):
+        name = os.path.realpath(name).rpartition("zoneinfo/")[2]
+    now = datetime.now(UTC)
+    offset = now.astimezone().utcoffset()
+    assert offset is not None, "the time is aware"
+    with suppress(ValueError):
+        zone = parse_time_zone(name.replace("Etc/UTC", "UTC"))
+        if now.astimezone(zone).utcoffset() == offset:  # POSIX reads TZ=UTC+08:00 as 8 hours west
+            return zone
+    return timezone(offset)
 
 
 def to_local(time_ms: int, zone: tzinfo) -> datetime:

@@ -10,6 +10,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
+from datetime import tzinfo
 from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
@@ -19,6 +20,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta
 
+from common.time_zones import get_system_time_zone
 from consensus.messages import PROTOCOL_VERSION
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
@@ -185,7 +187,7 @@ class ConsoleSection:
 
     enabled: bool = _setting(True, "serve the console under /console at `http.listen`")
     time_zone: str = _setting(
-        "", "time zone for displayed times, such as Asia/Shanghai; empty: the system's"
+        "", "time zone of pages, emails and deadlines, such as Asia/Shanghai; empty: the system's"
     )
     public_url: str = _setting(
         "", "public URL of the node, such as https://data.example or https://city.example/housing"
@@ -210,6 +212,11 @@ class ConsoleSection:
         "comma-separated origins to which /my-data returns people, such as https://apps.example; "
         "its pages link back to the first",
     )
+
+    @property
+    def zone(self) -> tzinfo:
+        """The time zone of pages, emails, and deadlines on the command line."""
+        return ZoneInfo(self.time_zone) if self.time_zone else get_system_time_zone()
 
     @property
     def return_origin_list(self) -> list[str]:

@@ -12,7 +12,7 @@ from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import explain_term
 from ledger.codec import Decoder
 from ledger.records import HEADER_BYTES_MAX
-from ledger.timestamps import format_time
+from ledger.timestamps import format_end, format_time
 
 _TERMS: Decoder[ConsentTerms] = Decoder(
     ConsentTerms, what="consent terms", bytes_max=HEADER_BYTES_MAX
@@ -60,7 +60,7 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
         f"{portal} states that a person gave consent {terms.consent_id.hex()}, and recorded it on "
         f"{format_time(consent.given.time_ms)}.",
         f"{portal} states that it lets {grant.consumer} look up {', '.join(terms.fields)} in "
-        f"{grant.request.dataset_name} until {format_time(terms.valid_until_ms)}. "
+        f"{grant.request.dataset_name} until {format_end(terms.valid_until_ms)}. "
         f"Purpose: {escape_control_characters(purpose)}.",
         _describe_end(consent, deregistered_ms),
         "This file does not say whose consent it is.",

@@ -62,7 +62,7 @@ from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
 from ledger.store_keys import KeyValueReader
-from ledger.timestamps import format_time
+from ledger.timestamps import format_end, format_time
 from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import matches_head
 
@@ -316,7 +316,7 @@ def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Descri
         f"Grant {statement.grant_id} is {grant.status}.",
         f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
         f"{request.dataset} from {format_time(request.valid_from_ms)} "
-        f"until {format_time(request.valid_until_ms)}.",
+        f"until {format_end(request.valid_until_ms)}.",
         f"{grant.consumer} states its reasons. "
         f"Purpose: {explain_term(request.purpose, request.description)}. "
         f"Legal basis: {explain_term(request.legal_basis, request.legal_reference)}.",

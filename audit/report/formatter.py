@@ -11,6 +11,7 @@ from common.time_zones import to_local
 from contracts.limits import ROWS_MIN
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import term_title
+from ledger.timestamps import get_last_valid_ms
 from ledger.translations import Translations
 
 _LABELS = {
@@ -72,6 +73,13 @@ class Formatter:
     def time(self, time_ms: int | None) -> datetime | None:
         """Return a timestamp in the report's time zone."""
         return None if time_ms is None else to_local(time_ms, self._zone)
+
+    def end(self, end_ms: int | None) -> datetime | None:
+        """Like `time`, for the last second before a deadline or an expiry."""
+        if end_ms is None:
+            return None
+        # Spreadsheets would round 23:59:59.999 up to the next day.
+        return to_local(get_last_valid_ms(end_ms), self._zone).replace(microsecond=0)
 
     def yes_no(self, value: bool) -> str:
         """Return the word for a Boolean value."""

@@ -21,7 +21,7 @@ from common.statistics.metrics import compute_figures
 from common.time_zones import is_day_start, to_local
 from common.workbook import Sheet, Value, render_workbook
 from contracts.text_formatting import escape_control_characters
-from ledger.timestamps import format_rfc3339, to_datetime
+from ledger.timestamps import format_rfc3339, format_zone, to_datetime
 
 PRINTED_ROWS_MAX = 40
 """Rows of a table on the page. The workbook has all rows."""
@@ -342,5 +342,5 @@ class CouncilReport:
     def _format_cell(self, value: Value) -> str:
         if isinstance(value, datetime):
             day = format_skeleton("yMMMd", value, locale=LOCALES[self._language])
-            return f"{day.replace(' ', _NO_BREAK)} {value:%H:%M}"
+            return f"{day.replace(' ', _NO_BREAK)} {value:%H:%M:%S}{_NO_BREAK}{format_zone(value)}"
         return f"{value:,}" if isinstance(value, int | float) else value or "–"

@@ -106,7 +106,7 @@ def _tabulate_emergencies(rows: Sequence[Emergency], show: Formatter) -> Table:
         N_("Of which voided*"): [row.voided for row in rows],
         N_("Declared by"): [show.text(row.started_by) for row in rows],
         N_("Confirmed by"): [show.text(row.confirmed_by) for row in rows],
-        N_("Review deadline"): [show.time(row.review_due_ms) for row in rows],
+        N_("Review deadline"): [show.end(row.review_due_ms) for row in rows],
         N_("Reviewed by"): [show.text(row.reviewed_by) for row in rows],
         N_("Reviewed on"): [show.time(row.reviewed_ms) for row in rows],
         N_("Grant"): [row.grant_id for row in rows],
@@ -116,7 +116,7 @@ def _tabulate_emergencies(rows: Sequence[Emergency], show: Formatter) -> Table:
 def _tabulate_unused(rows: Sequence[UnusedGrant], show: Formatter) -> Table:
     return {
         **_tabulate_grants(rows, show),
-        N_("Valid until"): [show.time(row.valid_until_ms) for row in rows],
+        N_("Valid until"): [show.end(row.valid_until_ms) for row in rows],
         N_("Last decision"): [show.time(row.decided_ms) for row in rows],
         N_("Expired"): [show.yes_no(row.expired) for row in rows],
         N_("Only reported"): [show.yes_no(row.reported) for row in rows],
@@ -150,7 +150,7 @@ def _tabulate_overdue(rows: Sequence[OverdueAction], show: Formatter) -> Table:
         N_("Responsible"): [show.departments(row.next_action_by) for row in rows],
         N_("Awaited step"): [show.labels(row.next_action) for row in rows],
         **_tabulate_grants(rows, show),
-        N_("Deadline"): [show.time(row.due_ms) for row in rows],
+        N_("Deadline"): [show.end(row.due_ms) for row in rows],
         N_("Days overdue"): [row.days_overdue for row in rows],
         N_("Grant"): [row.grant_id for row in rows],
     }

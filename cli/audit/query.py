@@ -15,8 +15,8 @@ from audit.sql.database import Database, QueryError, QueryResult
 from audit.sql.queries import NAMED_QUERIES, NamedQuery
 from audit.sql.tables import SCHEMA
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
-from cli.audit.period_options import BoundType, resolve_bound, time_zone_option
 from cli.output import CommandError, Output, output_options
+from cli.time_options import BoundType, resolve_bound, time_zone_option
 from common.click_help import CommandWithLists
 from common.id_prefix import normalize_id
 from common.statistics.usage_stats import ALL_TIME

@@ -7,9 +7,9 @@ import click
 
 from audit.report.render import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
-from cli.audit.period_options import Bound, BoundType, resolve_bound, time_zone_option
 from cli.files import open_output_file
 from cli.output import Output, console, format_option
+from cli.time_options import Bound, BoundType, resolve_bound, time_zone_option
 from common.i18n import LOCALES
 from ledger.timestamps import LATEST_MS
 

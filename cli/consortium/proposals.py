@@ -2,6 +2,7 @@
 
 import json
 from contextlib import suppress
+from datetime import tzinfo
 from pathlib import Path
 from typing import Any
 
@@ -42,7 +43,7 @@ from contracts.membership import (
     RetireDepartment,
     list_deregistered_issuers,
 )
-from ledger.timestamps import format_time
+from ledger.timestamps import format_end, format_time
 from ledger.translations import Translations
 
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
@@ -563,12 +564,16 @@ def status(
     )
     output.result(
         {"consortium": consortium, "proposals": proposals},
-        lambda: _print_status(consortium, proposals, include_closed=include_closed),
+        lambda: _print_status(consortium, proposals, client.zone, include_closed=include_closed),
     )
 
 
 def _print_status(
-    consortium: dict[str, Any], proposals: list[dict[str, Any]], *, include_closed: bool
+    consortium: dict[str, Any],
+    proposals: list[dict[str, Any]],
+    zone: tzinfo,
+    *,
+    include_closed: bool,
 ) -> None:
     _print_consortium(consortium)
     print_table(
@@ -580,7 +585,7 @@ def _print_status(
                 entry["proposer"],
                 _summarize_action(entry["action"]),
                 f"{entry['status']}: {entry['approvals']} of {entry['needed']} required approvals",
-                format_time(entry["expires_ms"]),
+                format_end(entry["expires_ms"], zone),
             )
             for entry in proposals
         ],
@@ -651,7 +656,7 @@ def _print_proposal(client: Client, proposal: dict[str, Any]) -> None:
         "Reason": proposal["reason"],
         "Status": proposal["status"],
         "Approvals": f"{proposal['approvals']} of {proposal['needed']} required",
-        "Expires": format_time(proposal["expires_ms"]),
+        "Expires": format_end(proposal["expires_ms"], client.zone),
         "Ballots": [
             f"{ballot['department']}: {'yes' if ballot['approves'] else 'no'}"
             + ("" if ballot["counts"] else " (does not count)")

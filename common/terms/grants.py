@@ -117,7 +117,8 @@ class GrantDescriber:
 
     def _describe_time(self, time_ms: int, *, is_end: bool = False) -> Value:
         exact = format_rfc3339(time_ms, timespec="milliseconds")
-        return Value(self.language.format_boundary(time_ms, is_end=is_end), exact)
+        format_time = self.language.format_end if is_end else self.language.format_datetime
+        return Value(format_time(time_ms), exact)
 
     def _format_users(self, terms: GrantRequest) -> str:
         _ = self.language
@@ -163,7 +164,7 @@ class GrantDescriber:
         if terms.disclosure == "folded" and coverage != "none":
             what = _("%(what)s, in one summary entry per day", what=what)
         elif terms.disclosure == "deferred":
-            time = _.format_boundary(terms.deferred_until_ms + self.margin_ms)
+            time = _.format_datetime(terms.deferred_until_ms + self.margin_ms)
             what = _("nothing before %(time)s, then %(what)s", time=time, what=what)
         if self.in_my_data:
             return what

@@ -10,7 +10,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl, urlencode
-from zoneinfo import ZoneInfo
 
 import structlog
 from anyio import CapacityLimiter, to_thread
@@ -129,10 +128,7 @@ class Console:
             )
         self.authenticator = login.Authenticator(sessions, provider)
         self.subject_sessions = SubjectSessions(sessions.signer)
-        zone = config.console.time_zone
-        self._translators = {
-            tag: Translator(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES
-        }
+        self._translators = {tag: Translator(tag, config.console.zone) for tag in LANGUAGES}
         names = sorted(name for name in STATIC_FILES if Path(name).suffix in MEDIA_TYPES)
         self._files = {name: STATIC_FILES[name].read_bytes() for name in names}
         version = sha256(b"".join(self._files.values())).hexdigest()[:12]
@@ -430,10 +426,11 @@ class Console:
         )
         environment.filters.update(
             ago=translator.format_relative,
-            date=translator.format_date,
             datetime=translator.format_datetime,
             day=translator.format_day,
+            end=translator.format_end,
             failure_reason=translator.format_failure,
+            first_day=translator.format_date,
             iso_day=translator.format_iso_date,
             label=translator.format_label,
             last_day=translator.format_last_day,

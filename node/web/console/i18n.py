@@ -3,14 +3,14 @@
 English is the source language. `message_extraction` collects the messages to translate.
 """
 
-from datetime import UTC, datetime, time, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta
 
 from babel.dates import format_date, format_datetime, format_time, format_timedelta
 from markupsafe import Markup
 
 from common.error_codes import ERROR_CODES
 from common.i18n import Language
-from ledger.timestamps import LATEST_MS, to_datetime
+from ledger.timestamps import LATEST_MS, format_zone, get_last_valid_ms, to_datetime
 from node.errors import LocalizedText
 
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
@@ -19,16 +19,6 @@ LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
 
 class Translator(Language):
     """Translates messages and formats values for one language. Times are Unix milliseconds."""
-
-    def __init__(self, tag: str, zone: tzinfo | None = None) -> None:
-        """Load the message catalogue.
-
-        Args:
-            tag: A key of `LANGUAGES`.
-            zone: Time zone for display. None is the system's.
-        """
-        super().__init__(tag)
-        self._zone = zone
 
     def format_message(self, text: str) -> Markup:
         """Translate a node message to HTML, rendering text in backquotes as `<code>`.
@@ -63,29 +53,31 @@ class Translator(Language):
         """Describe why an exchange failed. Unknown codes are untrusted, and therefore quoted."""
         return self(ERROR_CODES[code].meaning) if code in ERROR_CODES else self.quote(code)
 
-    def format_date(self, time_ms: int) -> str:
-        """Format a date, omitting the year if it is the current one."""
+    def format_datetime(self, time_ms: int) -> str:
+        """Format a time with year, seconds and zone, as evidence needs."""
         local_time = self._to_local(time_ms)
-        if local_time.year == datetime.now(local_time.tzinfo).year:
-            return str(format_datetime(local_time, self._date_pattern("MMMd"), locale=self.locale))
-        return format_date(local_time, "medium", locale=self.locale)
+        time_of_day = format_time(local_time, "medium", locale=self.locale)
+        return self._join(self.format_date(time_ms), f"{time_of_day} {format_zone(local_time)}")
+
+    def format_date(self, time_ms: int) -> str:
+        """Format a date with its year."""
+        return format_date(self._to_local(time_ms), "medium", locale=self.locale)
 
     def format_last_day(self, end_ms: int) -> str:
         """Format the last day of a period, given its exclusive end."""
-        return self.format_date(end_ms - 1)
+        return self.format_date(get_last_valid_ms(end_ms))
 
-    def format_datetime(self, time_ms: int) -> str:
-        """Format a date and time."""
+    def format_short_date(self, time_ms: int) -> str:
+        """Format a date for a chart's axis, omitting the year if it is the current one."""
         local_time = self._to_local(time_ms)
-        pattern = str(self.locale.datetime_formats["medium"])  # {0} is the time, {1} the date
-        time_of_day = format_time(local_time, "short", locale=self.locale)
-        return pattern.format(time_of_day, self.format_date(time_ms))
+        if local_time.year != datetime.now(self.zone).year:
+            return self.format_date(time_ms)
+        pattern = str(self.locale.datetime_skeletons["MMMd"])
+        return str(format_datetime(local_time, pattern, locale=self.locale))
 
-    def format_boundary(self, time_ms: int, *, is_end: bool = False) -> str:
-        """Format a period's start or exclusive end, as its first or last day if it is midnight."""
-        if self._to_local(time_ms).time() == time.min:
-            return self.format_last_day(time_ms) if is_end else self.format_date(time_ms)
-        return self.format_datetime(time_ms)
+    def format_short_datetime(self, time_ms: int) -> str:
+        """Format a date and time for a chart's axis."""
+        return self._join(self.format_short_date(time_ms), self.format_time(time_ms))
 
     def format_iso_date(self, time_ms: int) -> str:
         """Format the local date in ISO 8601, such as 2030-12-31."""
@@ -99,10 +91,9 @@ class Translator(Language):
         """Format the abbreviated month name."""
         return str(format_datetime(self._to_local(time_ms), "LLL", locale=self.locale))
 
-    def format_time(self, time_ms: int, *, with_seconds: bool = False) -> str:
-        """Format the time of day."""
-        style = "medium" if with_seconds else "short"
-        return format_time(self._to_local(time_ms), style, locale=self.locale)
+    def format_time(self, time_ms: int) -> str:
+        """Format the hour and minute."""
+        return format_time(self._to_local(time_ms), "short", locale=self.locale)
 
     def format_duration(self, length_ms: int) -> str:
         """Format a duration, such as "30 days"."""
@@ -119,12 +110,12 @@ class Translator(Language):
         Raises:
             ValueError, OverflowError, OSError: The date is malformed or out of range.
         """
-        midnight = datetime.strptime(day, "%Y-%m-%d").replace(tzinfo=self._zone)
+        midnight = datetime.strptime(day, "%Y-%m-%d").replace(tzinfo=self.zone)
         return int((midnight + timedelta(days=after)).timestamp() * 1000)
 
     def utc_offset(self) -> str:
         """Return the current UTC offset, such as +08:00."""
-        return datetime.now(UTC).astimezone(self._zone).isoformat("T", "minutes")[-6:]
+        return datetime.now(UTC).astimezone(self.zone).isoformat("T", "minutes")[-6:]
 
     def format_weekday(self, time_ms: int) -> str:
         """Format the abbreviated weekday name."""
@@ -136,10 +127,10 @@ class Translator(Language):
         return format_timedelta(delta, add_direction=True, threshold=1.5, locale=self.locale)
 
     def _to_local(self, time_ms: int) -> datetime:
-        return to_datetime(time_ms).astimezone(self._zone)
+        return to_datetime(time_ms).astimezone(self.zone)
 
-    def _date_pattern(self, skeleton: str) -> str:
-        return str(self.locale.datetime_skeletons[skeleton])
+    def _join(self, day: str, time_of_day: str) -> str:
+        return str(self.locale.datetime_formats["medium"]).format(time_of_day, day)
 
 
 def negotiate_language(preferred: str | None, accept_language: str) -> str:

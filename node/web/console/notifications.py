@@ -17,7 +17,6 @@ from collections.abc import Iterator, Sequence
 from email.message import EmailMessage
 from email.utils import localtime, make_msgid
 from typing import Literal, NamedTuple
-from zoneinfo import ZoneInfo
 
 import msgspec
 import structlog
@@ -270,8 +269,7 @@ class Notifier:
         self._department = department
         self._grants = grants
         config = department.config
-        zone = config.console.time_zone
-        self._translator = Translator(config.mail.language, ZoneInfo(zone) if zone else None)
+        self._translator = Translator(config.mail.language, config.console.zone)
         self._path = config.path(config.node.spool) / ANNOUNCED_FILE
         self._announced = self._load_announced()
         self._missed_polls = 0
@@ -460,7 +458,7 @@ class Notifier:
         elif item.grant is not None:
             yield from self._list_terms(item.grant)
         if item.due_ms is not None:
-            yield translator(DEADLINE, day=translator.format_datetime(item.due_ms - 1))
+            yield translator(DEADLINE, day=translator.format_end(item.due_ms))
         if item.remedy:
             yield item.remedy
         yield self._department.config.console.base_url + item.path

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from common.i18n import N_
 from common.workbook import Sheet, render_csv
-from ledger.timestamps import LATEST_MS, format_rfc3339
+from ledger.timestamps import LATEST_MS, format_rfc3339, get_last_valid_ms
 from node.errors import LocalizedText
 from node.web.console.page_context import PageContext, PageResponse, file_response
 from node.web.handlers.problems import Problem
@@ -90,9 +90,14 @@ def time_cell(ctx: PageContext, time_ms: int | None) -> Cell:
     return Cell(format_rfc3339(min(time_ms, LATEST_MS)), ctx.translator.format_datetime(time_ms))
 
 
+def end_cell(ctx: PageContext, end_ms: int) -> Cell:
+    """Like `time_cell`, for the last second of a period with this exclusive end."""
+    return time_cell(ctx, get_last_valid_ms(end_ms))
+
+
 def last_day_cell(ctx: PageContext, end_ms: int) -> Cell:
     """Return a cell with the last day of a period, given its exclusive end in Unix time."""
-    return Cell(time_cell(ctx, end_ms - 1).value, ctx.translator.format_last_day(end_ms))
+    return Cell(end_cell(ctx, end_ms).value, ctx.translator.format_last_day(end_ms))
 
 
 def select_table(ctx: PageContext, tables: Sequence[Table]) -> Table | None:

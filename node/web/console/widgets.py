@@ -119,10 +119,12 @@ class Widgets:
         def format_tick(value: float) -> str:
             return format_compact_decimal(value, locale=translator.locale, fraction_digits=1)
 
-        format_start = translator.format_date
+        format_start = translator.format_short_date
         if series.step_ms < DAY_MS:
             is_one_day = series.step_ms * (len(series.points) - 1) <= DAY_MS
-            format_start = translator.format_time if is_one_day else translator.format_datetime
+            format_start = (
+                translator.format_time if is_one_day else translator.format_short_datetime
+            )
         labels = [format_start(point.start_ms) for point in series.points]
         svg = render_time_series(labels, values, title=translator(title), format_value=format_tick)
         return Markup(svg)  # noqa: S704 (pygal escapes all text)

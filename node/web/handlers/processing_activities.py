@@ -22,8 +22,9 @@ def get_processing_record(
     check_unscoped(token)
     name = department.name
     now_ms = department.node.ledger_clock.now_ms()
+    translator = Language(language, department.node.config.console.zone)
     with open_snapshot(department) as view:
         sheet = build_processing_record(
-            view, name, iter_grants(view, name), Language(language), now_ms=now_ms
+            view, name, iter_grants(view, name), translator, now_ms=now_ms
         )
     return render_sheet(sheet, f"processing-activities-{name}.{file_format}", now_ms=now_ms)

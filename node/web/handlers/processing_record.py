@@ -11,7 +11,6 @@ from common.i18n import Language
 from common.workbook import Sheet
 from contracts.catalogue import Dataset
 from contracts.grants import Grant, find_retirement_refusal
-from ledger.timestamps import format_time
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import (
     describe_retention,
@@ -43,7 +42,7 @@ def build_processing_record(
             "Generated on %(time)s from the grants in force. Processing without a grant is not "
             "covered. The letters refer to Article 30(1) of the GDPR."
         )
-        % {"time": format_time(now_ms)},
+        % {"time": _.format_datetime(now_ms)},
     )
     headings = list(activities[0]) if activities else [_("Data")]
     rows = [list(activity.values()) for activity in activities]
@@ -87,6 +86,6 @@ def _describe_activity(
         _("Time limit for erasing the data (f)"): unknown,
         _("Retention of the access log (f)"): describe_retention(view, grant, _),
         _("Security measures (g)"): " ".join(text for text, applies in measures.items() if applies),
-        _("Valid until"): format_time(request.valid_until_ms),
+        _("Valid until"): _.format_end(request.valid_until_ms),
         _("Grant"): grant.grant_id.hex(),
     }

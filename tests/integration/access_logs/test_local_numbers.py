@@ -9,6 +9,7 @@ import json
 import re
 import sqlite3
 from contextlib import closing
+from datetime import UTC
 from pathlib import Path
 from typing import Any
 
@@ -85,7 +86,7 @@ async def check_terms(departments: Departments, grants: dict[str, str]) -> None:
     for name, text in (("patients", "not covered"), ("vehicles", "partly covered")):
         details = await departments.steward.get(f"/v1/grants/{grants[name]}")
         assert details["coverage"] == UNCOVERED[f"registry/{name}"]
-        assert text in summarize_version(details)["Data subjects see"][0]
+        assert text in summarize_version(details, UTC)["Data subjects see"][0]
 
 
 async def check_access_logs(pair: Pair) -> None:

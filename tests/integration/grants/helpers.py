@@ -1,6 +1,7 @@
 """Reads a grant's terms as an approver does, and waits for its decision."""
 
 import re
+from datetime import UTC
 from html import unescape
 from unittest.mock import patch
 
@@ -25,6 +26,7 @@ def extract_terms(page: str) -> str:
 async def run_grant_show(department: DepartmentContext, grant_id: bytes) -> str:
     details = await Caller(department, "steward").get(f"/v1/grants/{grant_id.hex()}")
     with patch("cli.grant.connect") as connect:
+        connect().zone = UTC
         connect().get.return_value = details
         result = CliRunner().invoke(main, ["grant", "show", grant_id.hex()], catch_exceptions=False)
     return " ".join(result.output.split())

@@ -139,7 +139,7 @@ def test_only_a_renewal_moves_the_start(tmp_path: Path, days: int) -> None:
         terms, now_ms = consumer.terms, consumer.pair.consumer.node.ledger_clock.now_ms()
         day = Translator("en").format_iso_date(now_ms + days * DAY_MS)
         until_ms = Translator("en").midnight_ms(day, after=1)
-        for requested in await consumer.amend({"until": day}, f"--until {until_ms}"):
+        for requested in await consumer.amend({"until": day}, f"--until {day}"):
             is_renewal = until_ms > terms.valid_until_ms
             from_ms = max(now_ms, requested.valid_from_ms) if is_renewal else terms.valid_from_ms
             assert requested == replace(terms, valid_from_ms=from_ms, valid_until_ms=until_ms)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from support.paths import PROJECT
 from support.requirements import needs_package, skip_or_fail
+from support.shown_times import find_incomplete_times
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Locator, LocatorAssertions, Page
@@ -101,6 +102,21 @@ def find_phone_problems(page: "Page") -> list[str]:
     """Return what displaces a page's content at 390 px: filters, or the header with its tabs."""
     page.set_viewport_size({"width": 390, "height": 900})
     return list(page.evaluate(_FIND_PHONE_PROBLEMS_JS))
+
+
+_READ_EVIDENCE_JS = """() => {
+    const main = document.querySelector("main").cloneNode(true);
+    // A chart's axis, a deadline's calendar leaf and the hours in an alert rule are no evidence.
+    main.querySelectorAll("svg, .day.due, #rules, pre, script").forEach((each) => each.remove());
+    main.querySelectorAll("*").forEach((each) => each.append(" "));
+    return main.textContent;
+}"""
+
+
+def find_time_problems(page: "Page") -> list[str]:
+    """Return the times on a page that lack their year, seconds or zone."""
+    text = page.evaluate(_READ_EVIDENCE_JS)
+    return [f"incomplete time: {each}" for each in find_incomplete_times(text)]
 
 
 _FIND_ENGLISH_JS = """() => {

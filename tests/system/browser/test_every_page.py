@@ -11,6 +11,7 @@ from system.browser.helpers import (
     expect,
     find_accessibility_violations,
     find_phone_problems,
+    find_time_problems,
     find_untranslated,
 )
 from system.browser.page_states import (
@@ -58,7 +59,7 @@ def find_problems(city: RunningCity, place: PageState, language: str) -> list[st
         page.set_viewport_size({"width": width, "height": 900})
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         found += [f"{width} px, {scheme}: {each}" for each in find_accessibility_violations(page)]
-    found += find_phone_problems(page)
+    found += find_phone_problems(page) + find_time_problems(page)
     if place.path.startswith(("/my-data", "/verify")):
         name = page.locator(".mark").inner_text()
         if "Concordat" in name or not name or not page.title().endswith(name):

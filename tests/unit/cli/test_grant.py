@@ -1,5 +1,6 @@
 """A decision on the command line applies to the version that the user has read."""
 
+from datetime import UTC
 from typing import Any
 from unittest.mock import Mock
 
@@ -22,7 +23,10 @@ def writer() -> Any:
     scenario = Scenario()
     scenario.accept(amendment(scenario, fields=("insured", "person")))
     view = grant_view(scenario.state, scenario.grant(), time_ms=scenario.time_ms)  # type: ignore[arg-type]
-    return Mock(as_json=False, **{"client.get.return_value": view.model_dump(mode="json")})
+    return Mock(
+        as_json=False,
+        **{"client.get.return_value": view.model_dump(mode="json"), "client.zone": UTC},
+    )
 
 
 def test_version_is_required_without_terminal(writer: Any) -> None:
@@ -47,7 +51,7 @@ def test_terms_are_shown_before_confirmation(
 
 def test_confirmation_shows_restrictions_of_partial_approval(writer: Any) -> None:
     restrictions = {"fields": ["person"], "limits": {"subjects_max": 7}}
-    summary = summarize_version(writer.client.get(), restrictions)
+    summary = summarize_version(writer.client.get(), UTC, restrictions)
     assert summary["Fields (changed)"][0] == "person"
     assert "Originally requested: insured, person" in summary["Fields (changed)"]
     assert "at most 7 people" in summary["Limits (changed)"][0]
@@ -55,7 +59,7 @@ def test_confirmation_shows_restrictions_of_partial_approval(writer: Any) -> Non
 
 def test_changed_term_is_listed_with_its_old_value(writer: Any) -> None:
     details = writer.client.get()
-    assert list_term_changes(details, details | {"onward": True}) == [
+    assert list_term_changes(details, details | {"onward": True}, UTC) == [
         "Onward sharing: permitted for derived data",
         "  Until now: not permitted",
     ]

@@ -1,6 +1,7 @@
 // Verifies that a data subject's access log is complete, and that the page displays the verified log.
 
 import { classifyError, fetchText, load, matches } from "./proofs.js";
+import { formatTime } from "./times.js";
 
 const DAY_MS = 86_400_000;
 
@@ -15,14 +16,10 @@ function showProgress(share) {
   status.querySelector("progress").value = share;
 }
 
-/** Shows the date of the trust anchor, on which the verdict depends, in the page's time zone. */
+/** Shows the time of the trust anchor, on which the verdict depends. */
 function showAnchor({ time_ms: time }) {
-  const language = document.documentElement.lang.replace(/^en$/, "en-GB");
-  const offsetMs = -Date.parse(`1970-01-01T00:00${status.dataset.utcOffset}`);
-  const options = { dateStyle: "medium", timeStyle: "short", timeZone: "UTC" };
-  const date = new Intl.DateTimeFormat(language, options).format(time + offsetMs);
   const anchor = document.getElementById("anchor");
-  anchor.textContent = anchor.textContent.replace("{time}", date);
+  anchor.textContent = anchor.textContent.replace("{time}", formatTime(time));
   anchor.hidden = false;
 }
 

@@ -5,6 +5,7 @@
 // others as they scroll into view.
 
 import { classifyError, fetchText, load, matches } from "./proofs.js";
+import { formatTime } from "./times.js";
 
 const FAILURES = ["invalid", "unavailable"];
 
@@ -117,8 +118,7 @@ function showSigners({ voters, height, time }, ringSvg) {
   const title = popover.querySelector("h2");
   title.textContent = title.dataset.message.replace(/\{(\w+)\}/g, (_, key) => values[key]);
   part("ring").replaceChildren(ringSvg);
-  const minutes = Math.round((time - Date.now()) / 60_000);
-  part("when").textContent = new Intl.RelativeTimeFormat(language, { numeric: "auto" }).format(minutes, "minute");
+  part("when").textContent = formatTime(time);
   for (const entry of popover.querySelectorAll("[data-department]")) {
     const [yes, no] = entry.querySelectorAll("span");
     yes.hidden = !signed.includes(entry.dataset.department);

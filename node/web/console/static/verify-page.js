@@ -6,6 +6,7 @@
 
 import { verifyAnchored } from "./anchor.js";
 import { ring } from "./ring.js";
+import { formatEnd, formatTime } from "./times.js";
 import { InvalidProof, Unconfirmed, decodeText, verify } from "./verify.js";
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024;
@@ -14,7 +15,7 @@ const ELEMENT_IDS = ["result", "drop", "file", "attach", "attachment", "messages
 const [resultArea, drop, input, attach, attachment, { content: messages }] = ELEMENT_IDS.map((id) =>
   document.getElementById(id),
 );
-// Plain "en" would format dates differently from the server-rendered pages.
+// Plain "en" would format lists differently from the server-rendered pages.
 const language = document.documentElement.lang.replace(/^en$/, "en-GB");
 
 const element = (name, ...parts) => {
@@ -36,9 +37,6 @@ const label = (name) => messages.querySelector(`[data-label="${name}"]`)?.textCo
 /** Names a purpose or a legal basis. A department's own words never replace the term. */
 const explained = (term, text) => (text ? `${label(term)} (${text})` : label(term));
 const list = (parts) => new Intl.ListFormat(language).format(parts);
-const formatDateTime = (time) =>
-  new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
-const formatDate = (time) => new Intl.DateTimeFormat(language, { dateStyle: "long" }).format(time);
 const formatOperand = (value) => (value === null || /^"*null"*$/i.test(value) ? JSON.stringify(value) : value);
 const formatCondition = ([field, operator, values]) => `${field} ${operator} ${values.map(formatOperand).join(", ")}`;
 
@@ -78,7 +76,7 @@ function summarizeBundle(facts) {
     "other-voids": facts.grant_voids && !voided && !acknowledged,
   };
   const parties = { provider: title(facts.provider), consumer: title(facts.consumer) };
-  const [time, requested] = [facts.time_ms, facts.requested_ms].map(formatDateTime);
+  const [time, requested] = [facts.time_ms, facts.requested_ms].map(formatTime);
   return [
     Object.keys(applies).filter((name) => applies[name]).map((name) => `bundle-${name}`),
     { ...parties, ...write, ...voided, dataset: facts.dataset, time, requested },
@@ -135,7 +133,7 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   const count = released.reduce((sum, { records }) => sum + records.length, 0);
   const unopened = providers.reduce((sum, provider) => sum + provider.unopened, 0);
   const consumers = list(new Set(providers.flatMap((each) => each.unopened_grants).map(({ consumer }) => title(consumer))));
-  const until = whole.length && formatDateTime(untilMs);
+  const until = whole.length && formatTime(untilMs);
   const pending = titles(whole.filter((provider) => !provider.is_current || !provider.is_newest));
   const listUncovered = (coverage) => list(Object.keys(uncovered).filter((name) => uncovered[name] === coverage));
   const [partial, none, former] = [listUncovered("partial"), listUncovered("none"), list(identifiers.slice(1))];
@@ -166,7 +164,7 @@ function summarizeAccessLog({ identifiers, period, periods, providers, accesses,
   };
   const names = Object.keys(applies).filter((name) => applies[name]);
   const values = { person: identifiers[0], sources: titles(whole), count, unopened, silent, disputed, until };
-  const [from, start, end] = [fromMs, covered.at(-1)?.start_ms, covered[0]?.end_ms].map(formatDateTime);
+  const [from, start, end] = [fromMs, covered.at(-1)?.start_ms, covered[0]?.end_ms].map(formatTime);
   Object.assign(values, { from, start, end, pending, consumers, partial, none, former, periods: periods.length });
   return [names.map((name) => `uses-${name}`), values];
 }
@@ -185,12 +183,12 @@ function listAccessLog({ accesses, notices }) {
     const { searches, exports, calls, amended } = notice;
     const rows = notice.row_filter.map(({ field, operator, values }) => formatCondition([field, operator, values]));
     const applies = { searches, exports, calls, totals: true, permitted: true, "row-filter": rows.length, amended };
-    created.append(item(notice, applies, { searches, exports, calls, day: formatDate(notice.exported_ms), rows: list(rows) }));
+    created.append(item(notice, applies, { searches, exports, calls, day: formatTime(notice.exported_ms), rows: list(rows) }));
   }
   for (const access of accesses) {
     const mode = access.fields.length ? access.mode : "refused";
     const [name, count] = [access.dataset === "access-log" ? "view" : mode, access.records.length];
-    const time = (count > 1 ? formatDate : formatDateTime)(access.time_ms);
+    const time = formatTime(access.time_ms);
     created.append(item(access, { [`access-${name}`]: true, "access-folded": count > 1 }, { time, count }));
   }
   return created;
@@ -200,13 +198,13 @@ function listAccessLog({ accesses, notices }) {
 function summarizeConsent(facts) {
   const parties = { consumer: title(facts.consumer), provider: title(facts.provider), portal: title(facts.portal) };
   const terms = { dataset: facts.dataset, fields: list(facts.fields), purpose: explained(facts.purpose, facts.description) };
-  const [given, withdrawn, deregistered] = [facts.given_ms, facts.withdrawn_ms, facts.deregistered_ms].map(formatDateTime);
+  const [given, withdrawn, deregistered] = [facts.given_ms, facts.withdrawn_ms, facts.deregistered_ms].map(formatTime);
   let status = "consent-standing";
   if (facts.withdrawn_ms !== null) status = "consent-withdrawn";
   else if (facts.deregistered_ms !== null) status = "consent-ended";
   return [
     ["consent", status, "consent-anonymous"],
-    { ...parties, ...terms, given, withdrawn, by: title(facts.withdrawn_by), deregistered, until: formatDate(facts.valid_until_ms - 1) },
+    { ...parties, ...terms, given, withdrawn, by: title(facts.withdrawn_by), deregistered, until: formatEnd(facts.valid_until_ms) },
   ];
 }
 
@@ -216,7 +214,7 @@ function summarize({ kind, facts, time_ms: time }) {
   if (kind === "bundle") return summarizeBundle(facts);
   if (kind === "consent") return summarizeConsent(facts);
   if (kind === "record") {
-    const created = formatDateTime(facts.created_ms);
+    const created = formatTime(facts.created_ms);
     return [["record", "record-author"], { by: title(facts.department), kind: label(facts.record_kind), created }];
   }
   if (kind === "receipt") {
@@ -232,13 +230,13 @@ function summarize({ kind, facts, time_ms: time }) {
       provider: title(request.provider),
       dataset: request.dataset,
       fields: list(request.fields),
-      until: formatDate(request.valid_until_ms - 1),
+      until: formatEnd(request.valid_until_ms),
     },
   ];
 }
 
 const describeAnchor = ({ height, time_ms: time }) =>
-  interpolate(message("block"), { height, time: formatDateTime(time) });
+  interpolate(message("block"), { height, time: formatTime(time) });
 
 /** Returns the rows of the details table as pairs of message name and content. */
 function details({ kind, facts, voters, height, time_ms: time, fingerprint, anchor }) {
@@ -247,7 +245,7 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
   const rows = [
     ...(kind === "bundle" ? listBundleDetails(facts) : []),
     ["who", interpolate(message("signers"), signerValues)],
-    ["when", interpolate(message("block"), { height, time: formatDateTime(time) })],
+    ["when", interpolate(message("block"), { height, time: formatTime(time) })],
     ["anchor", describeAnchor(anchor)],
   ];
   if (kind === "grant") {

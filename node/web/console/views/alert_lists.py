@@ -14,7 +14,7 @@ from node.web.console.cells import CellBuilder, grant_url, total_cell
 from node.web.console.dashboard import get_usage_stats
 from node.web.console.page_context import PageContext
 from node.web.console.periods import PeriodChoice
-from node.web.console.tables import Cell, Table, Value, time_cell
+from node.web.console.tables import Cell, Table, Value, end_cell, time_cell
 from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
 
 READ_MAX = 1_000
@@ -107,7 +107,7 @@ def _build_emergency_cells(
         emergency.situation,
         ctx._(STATUSES[row.status]),
         time_cell(ctx, grant.requested.time_ms),
-        time_cell(ctx, row.end_ms if emergency.confirmed else None),
+        end_cell(ctx, row.end_ms) if emergency.confirmed else None,
         grant.exchanges - grant.voided,
         row.verdict and ctx._(VERDICTS[row.verdict]),
         None if emergency.review is None else emergency.review.findings,

@@ -65,7 +65,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
                 last_day_cell(ctx, grant.expired_until_ms) if grant.expiry else None,
                 _("; ").join(
                     f"{cells.department(hold.event.department).value}{_(', ')}"
-                    f"{_.format_date(hold.event.time_ms)}{_(': ')}{_.quote(hold.reason)}"
+                    f"{_.format_datetime(hold.event.time_ms)}{_(': ')}{_.quote(hold.reason)}"
                     for hold in get_holds(view, grant)
                 ),
             )

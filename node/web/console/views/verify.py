@@ -31,6 +31,7 @@ MODULES = (
     "bundle.js",
     "ring.js",
     "anchor.js",
+    "times.js",
     "verify-page.js",
 )
 """The page's scripts, in dependency order."""

@@ -922,12 +922,17 @@ class Readiness(BaseModel):
 
 
 class TokenIdentity(BaseModel):
-    """The name and role of a token, and the department and ledger that it belongs to."""
+    """The name and role of a token, and the department and ledger that it belongs to.
+
+    Attributes:
+        time_zone: That of the node's pages and emails, such as Asia/Shanghai or UTC+08:00.
+    """
 
     name: str
     role: str
     department: str
     ledger_id: Hex32
+    time_zone: str
 
 
 class NodeStatus(BaseModel):

@@ -67,7 +67,11 @@ async def get_identity(department: DepartmentDep, token: AnyRole) -> TokenIdenti
     """Get the name, role and department of this request's token."""
     ledger_id = department.node.ledger_id.hex()
     return TokenIdentity(
-        name=token.name, role=token.role, department=department.name, ledger_id=ledger_id
+        name=token.name,
+        role=token.role,
+        department=department.name,
+        ledger_id=ledger_id,
+        time_zone=str(department.node.config.console.zone),
     )
 
 

@@ -1,6 +1,7 @@
 """The report and the queries say how data was accessed, why, and on which local day."""
 
 import json
+import re
 import shlex
 from pathlib import Path
 from typing import Any
@@ -236,8 +237,8 @@ def test_time_zone_governs_the_period_and_all_times(mirror: Path, tmp_path: Path
     page = write_report(mirror, tmp_path, *OCTOBER, "--time-zone", "Asia/Shanghai")
     assert read_figures(page)[0] == "11"
     assert "1 Oct 2026 to 31 Oct 2026 (time zone: Asia/Shanghai)" in page.text_content()
-    assert "UTC" not in page.find(".//header").text_content()
-    assert read_rows(page, "emergencies")[0][0] == "1 Oct 2026 05:30"
+    assert not re.search(r"UTC(?!\+08:00)", page.find(".//header").text_content())
+    assert read_rows(page, "emergencies")[0][0] == "1 Oct 2026 05:30:00 UTC+08:00"
     volumes = read_sheet(tmp_path, "Exchanges over time")
     assert ("2026-10-01 06:00:00", 12) in [(str(row[0]), row[1]) for row in volumes]
     assert "Asia/Shanghai" in str(volumes)

@@ -85,7 +85,12 @@ class Node(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.written: list[tuple[str, Any]] = []
         self.answers: dict[str, Any] = {
-            "/v1/whoami": {"name": "anna", "role": "delegate", "department": "housing"},
+            "/v1/whoami": {
+                "name": "anna",
+                "role": "delegate",
+                "department": "housing",
+                "time_zone": "UTC",
+            },
             "/v1/consortium": CONSORTIUM,
             "/v1/proposals": {"items": [SHOWN, SHOWN | {"proposal_id": OTHER}], "next": None},
             f"/v1/proposals/{PROPOSAL}": SHOWN,

@@ -57,10 +57,22 @@ def test_chinese_addresses_officials_as_their_own_department() -> None:
 
 
 def test_dates_and_terms_are_localized() -> None:
-    assert Translator("en").format_date(MAY_2027_MS) in ("10 May", "10 May 2027")
+    assert Translator("en").format_date(MAY_2027_MS) == "10 May 2027"
     assert "5月10日" in Translator("zh-Hans").format_date(MAY_2027_MS)
     assert "," not in Translator("zh-Hans").format_datetime(MAY_2027_MS)
     assert Translator("en").format_term("dpv:ServiceProvision") == "Service provision"
+
+
+@pytest.mark.parametrize(
+    ("tag", "zone", "text"),
+    [
+        ("en", "UTC", "10 May 2027, 12:00:00 UTC"),
+        ("en", "America/St_Johns", "10 May 2027, 09:30:00 UTC-02:30"),
+        ("zh-Hans", "Asia/Shanghai", "2027年5月10日 20:00:00 UTC+08:00"),
+    ],
+)
+def test_time_has_year_seconds_and_zone(tag: str, zone: str, text: str) -> None:
+    assert Translator(tag, ZoneInfo(zone)).format_datetime(MAY_2027_MS) == text
 
 
 @pytest.mark.parametrize("tag", LANGUAGES)

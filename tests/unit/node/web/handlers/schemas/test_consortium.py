@@ -5,6 +5,7 @@ them.
 import json
 import re
 from collections.abc import Iterator
+from datetime import UTC
 from html import unescape
 from pathlib import Path
 from typing import Any
@@ -197,7 +198,7 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
     async def scenario() -> None:
         config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department, console_session(department, "delegate") as visit:
-            client = Mock(**{"get.return_value": get_consortium(department).model_dump()})
+            client = Mock(zone=UTC, **{"get.return_value": get_consortium(department).model_dump()})
             for _, action in CASES:
                 proposal = open_proposal(action)
                 monkeypatch.setattr(consortium, "get_open_proposals", Mock(return_value=[proposal]))

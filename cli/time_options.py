@@ -1,15 +1,16 @@
-"""The option `--time-zone`, and the bounds of a period, which are in that time zone."""
+"""Options that take a local date or time, and the option `--time-zone`."""
 
-from datetime import datetime, time, tzinfo
+from contextlib import suppress
+from datetime import date, datetime, time, tzinfo
 from typing import Any
 
 import click
 
 from cli.output import TimestampType
-from common.time_zones import parse_time_zone
+from common.time_zones import get_day_start_ms, parse_time_zone
 
-Bound = int | datetime
-"""Unix milliseconds, or a local time whose zone is not known yet."""
+Bound = int | datetime | date
+"""Unix milliseconds, or a local time or day whose zone is not known yet."""
 
 
 class BoundType(click.ParamType[Bound]):
@@ -18,10 +19,12 @@ class BoundType(click.ParamType[Bound]):
     name = "timestamp"
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Bound:
-        """Return Unix milliseconds, or a naive time."""
+        """Return Unix milliseconds, a naive time, or a date."""
         time_ms = TimestampType().convert(value, param, ctx)
         if value.isdigit() and len(value) > len("20261101"):
             return time_ms
+        with suppress(ValueError):
+            return date.fromisoformat(value)
         parsed = datetime.fromisoformat(value)
         return parsed if parsed.tzinfo is None else time_ms
 
@@ -34,6 +37,8 @@ def resolve_bound(bound: Bound, zone: tzinfo) -> int:
     """
     if isinstance(bound, int):
         return bound
+    if not isinstance(bound, datetime):
+        return get_day_start_ms(bound, zone)
     local = bound.replace(tzinfo=zone)
     if bound.time() != time() and local.utcoffset() != local.replace(fold=1).utcoffset():
         raise click.UsageError(
@@ -41,6 +46,14 @@ def resolve_bound(bound: Bound, zone: tzinfo) -> int:
             f"Add an offset, as in {local.isoformat()}."
         )
     return round(local.timestamp() * 1_000)
+
+
+def resolve_end(bound: Bound, zone: tzinfo) -> int:
+    """Return an exclusive end in Unix milliseconds. A date is the last day, as in the console."""
+    if isinstance(bound, int | datetime):
+        return resolve_bound(bound, zone)
+    last_second = datetime.combine(bound, time(23, 59, 59, fold=1), zone)
+    return (int(last_second.timestamp()) + 1) * 1_000
 
 
 def _parse_option(_ctx: click.Context, _param: click.Parameter, name: str | None) -> tzinfo | None:
