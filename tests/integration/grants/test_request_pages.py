@@ -64,7 +64,7 @@ def test_request_page_lists_required_approvers(tmp_path: Path) -> None:
         paths = "catalogue/registry/residents", f"requests/{harness.sample_grant_id.hex()}"
         shared = DatasetOffer("residents", "personal", "conditional", True, ("service-desk",))
         async with console_session(harness.consumer, "steward") as visit:
-            for path in paths:
+            for path in (paths[0], f"{paths[1]}/amend"):
                 assert "Requires approval by Registry." in (await visit(f"/console/{path}")).text
             await harness.publish(shared, "dataset.change")
             await harness.consumer.node.read_barrier(timeout_s=5.0)

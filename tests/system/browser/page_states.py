@@ -295,6 +295,14 @@ def _open_block(page: "Page") -> None:
     page.locator(".blocks").wait_for()
 
 
+def _open_routine_run(page: "Page") -> None:
+    page.locator(".routine summary").first.click()
+
+
+def _open_revocation(page: "Page") -> None:
+    page.locator("#actions [popovertarget=revoke-form]").click()
+
+
 def _open_record(page: "Page") -> None:
     page.locator(".records a").first.click()
     _wait_until_verified(page)
@@ -329,10 +337,14 @@ MAIN_PAGES = (
 
 OTHER_STATES = (
     PageState("ledger without result", "/console/ledger?q=0123abcd&kind=key", "operator"),
+    PageState(
+        "ledger run opened", "/console/ledger?department=civil-affairs", then=_open_routine_run
+    ),
     PageState("ledger first block", "/console/ledger/blocks/1", "dpo"),
     PageState("ledger receipts", "/console/ledger?kind=exchange.receipts", then=_open_record),
     PageState("ledger proposal", "/console/ledger?kind=consortium.propose", then=_open_record),
     PageState("request in force", "/console/requests/{active}"),
+    PageState("revocation", "/console/requests/{active}", then=_open_revocation),
     PageState("request answered", "/console/requests/{answered}"),
     PageState("changed terms", "/console/requests/{amended}"),
     PageState("changed terms, confirmation", "/console/requests/{amended}", then=_submit_approval),

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ from support.dev_consortium import run_dev_consortium
 from support.write_load import wait_for
 
 from node.web.console.i18n import Translator
+from node.web.console.views.grants import STATUSES
 from system.browser.helpers import (
     PAGE_BYTES_MAX,
     chromium,
@@ -90,7 +92,9 @@ def submit_decision(page: "Page", decision: str, text: str = "") -> None:
 
 def read_summary(page: "Page") -> tuple[str, str]:
     """Return the title of a grant's page with its tags, and the grant's fields."""
-    fields = page.locator("dt:text-is('Fields') + dd").evaluate("dd => dd.firstChild.data.trim()")
+    fields = page.locator("dt:text-is('Fields') + dd").evaluate(
+        "dd => (dd.querySelector('summary')?.nextSibling ?? dd.firstChild).data.trim()"
+    )
     return page.locator("h1").inner_text(), fields
 
 
@@ -104,9 +108,95 @@ def test_steward_approves_request_and_sees_active_grant(consoles: Consoles) -> N
     page = consoles.person("tax-office")
     page.goto("/console/inbox")
     page.locator(f"a[href$='{grant_id}']").click()
-    assert "pupils' bus passes" in page.locator(".lead").inner_text().lower()
+    assert "pupils' bus passes" in page.locator("#overview").inner_text().lower()
     decide(page, "Approve")
     assert read_summary(page) == ("Service Desk: Companies In force", "name")
+
+
+def create_grants_in_every_status(consoles: Consoles) -> dict[str, str]:
+    """Return grants by status. They have many fields, and every text is as long as it can be."""
+    long_text = "A rather long explanation. " * 20
+    names = [f"field_{number:02}" for number in range(80)]
+    fields = [{"name": name, "type": "text", "meaning": long_text} for name in names]
+    offer = {"title": long_text[:200], "classification": "internal", "sharing": "conditional"}
+    for name in ("long", "short-lived"):
+        consoles.ask("tax-office", "datasets", name=name, fields=fields, **offer)
+    terms = {"dataset": "long", "fields": names[:70], "description": long_text[:300]}
+    terms |= {"legal_reference": long_text[:200], "modes": ["export", "lookup", "search"]}
+    tomorrow_ms = int(datetime.now(UTC).timestamp() + 86_400) * 1000
+    lives: dict[str, tuple[str, dict[str, Any]]] = {
+        "requested": ("", {}),
+        "active": ("approve" + " suspend resume" * 10, {}),
+        "suspended": ("approve suspend", {}),
+        "blocked": ("approve", {"valid_from_ms": tomorrow_ms}),
+        "ended": ("approve", {"dataset": "short-lived"}),
+        "revoked": ("approve revoke", {}),
+        "refused": ("refuse", {}),
+        "withdrawn": ("approve withdraw", {}),
+        "expired": ("approve", {"valid_for_ms": 10_000}),
+    }
+    grants = {}
+    for status, (actions, changes) in lives.items():
+        grants[status] = consoles.request(**terms | changes)
+        for action in actions.split():
+            party = "service-desk" if action == "withdraw" else "tax-office"
+            query = "?version=1" if action in ("approve", "refuse") else ""
+            body = {} if action == "approve" else {"reason": long_text[:500]}
+            consoles.ask(party, f"grants/{grants[status]}/{action}{query}", **body)
+    consoles.ask("tax-office", "datasets/short-lived/withdraw", reason="replaced")
+    return grants
+
+
+def create_service_grant(consoles: Consoles) -> str:
+    operation = {"name": "get_rate", "effect": "read", "method": "GET", "path": "/rate"}
+    service = {"protocol": "rest", "description_digest": "0" * 64, "operations": [operation]}
+    fields = [{"name": "get_rate", "type": "operation", "meaning": "The tax rate."}]
+    offer = {"name": "rates", "title": "Rates", "classification": "internal"}
+    consoles.ask(
+        "tax-office", "datasets", sharing="conditional", fields=fields, service=service, **offer
+    )
+    grant_id = consoles.request(dataset="rates", fields=["get_rate"], modes=["call"])
+    consoles.ask("tax-office", f"grants/{grant_id}/approve?version=1")
+    return grant_id
+
+
+def test_first_screen_of_a_grant_has_its_overview_and_actions(consoles: Consoles) -> None:
+    grants = create_grants_in_every_status(consoles)
+    assert grants.keys() == STATUSES.keys()
+    cases = [("active", create_service_grant(consoles)), *grants.items()]
+    for department, language in (("tax-office", "en"), ("service-desk", "zh-Hans")):
+        page = consoles.person(department, viewport={"width": 1440, "height": 900})
+        for status, grant_id in cases:
+            url = f"/console/requests/{grant_id}?lang={language}"
+            label = Translator(language)(STATUSES[status])
+            wait_for(partial(has_status, page, url, label), f"the grant to be {status}")
+            assert page.locator("#overview dt").count() == 4
+            for element in page.locator("#overview, #actions .button").all():
+                expect(element).to_be_in_viewport(ratio=1)
+            is_deciding = status == "requested" and department == "tax-office"
+            if status in ("requested", "active", "suspended") and not is_deciding:
+                assert page.locator("#actions .final").count() == 1
+            text = page.locator("main").inner_text()
+            if grant_id == grants[status]:
+                assert text.count("field 69") == (2 if is_deciding else 1), status
+
+
+def has_status(page: "Page", url: str, label: str) -> bool:
+    page.goto(url)
+    return page.locator("h1 .tag").all_text_contents()[:1] == [label]
+
+
+def test_grant_is_revoked_without_javascript_after_an_error(consoles: Consoles) -> None:
+    grant_id = consoles.request()
+    consoles.ask("tax-office", f"grants/{grant_id}/approve?version=1")
+    page = consoles.person("tax-office", java_script_enabled=False)
+    page.goto(f"/console/requests/{grant_id}")
+    page.get_by_role("button", name="Revoke the grant").click()
+    for reason in ("x" * 501, "It is no longer needed."):
+        page.get_by_role("textbox", name="Reason").fill(reason)
+        page.get_by_role("button", name="Continue").click()
+    confirm(page)
+    page.get_by_role("heading", name="Revoked").wait_for()
 
 
 @pytest.mark.parametrize(
@@ -128,9 +218,9 @@ def test_verdict_on_an_emergency_is_shown_with_the_grant(
     decide(office, "Confirm the emergency")
     expect(office.get_by_label("Justified", exact=True)).to_have_count(0)
     if decision == "Justified":
-        office.locator("summary", has_text="Revoke the grant").click()
-        office.get_by_role("textbox", name="Reason").fill("It is over.")
         office.get_by_role("button", name="Revoke the grant").click()
+        office.get_by_role("textbox", name="Reason").fill("It is over.")
+        office.get_by_role("button", name="Continue").click()
         confirm(office)
     decide(office, decision, "The river was measured.")
     desk.goto(f"/console/requests/{grant_id}")
@@ -230,7 +320,7 @@ def test_second_steward_sees_decision_of_first(consoles: Consoles) -> None:
     for page in (first, second):
         page.goto(f"/console/requests/{grant_id}")
     decide(first, "Approve")
-    first.get_by_role("heading", name="Status").wait_for()
+    first.get_by_role("heading", name="In force").wait_for()
     submit_decision(second, "Refuse", "no legal basis")
     alert = second.get_by_role("alert").inner_text()
     assert "has changed since the page was opened" in alert
@@ -254,7 +344,7 @@ def test_only_one_of_two_concurrent_decisions_is_applied(consoles: Consoles) -> 
     for page in pages:
         page.locator("[name=confirmed]").evaluate("each => void setTimeout(() => each.click())")
     for page in pages:
-        page.get_by_role("heading", name="Status").wait_for()
+        page.get_by_role("heading", name="In force").wait_for()
     [alert] = [text for page in pages for text in page.get_by_role("alert").all_inner_texts()]
     assert "has changed since the page was opened" in alert
 
@@ -264,14 +354,14 @@ def test_grant_can_be_ended_from_stale_page(consoles: Consoles) -> None:
     page = consoles.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     decide(page, "Approve")
-    page.locator("summary", has_text="Revoke the grant").click()
+    page.get_by_role("button", name="Revoke the grant").click()
     page.get_by_role("textbox", name="Reason").fill("It is misused.")
     wanted = {"provider": "tax-office", "dataset": "companies", "fields": ["district", "name"]}
     consoles.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
     change = page.context.new_page()
     change.goto(f"/console/requests/{grant_id}")
     change.get_by_text("Until now: name").wait_for()
-    page.get_by_role("button", name="Revoke the grant").click()
+    page.get_by_role("button", name="Continue").click()
     confirm(page)
     page.get_by_role("heading", name="Revoked").wait_for()
 
@@ -379,7 +469,7 @@ def test_unmodified_approval_grants_all_of_many_fields(consoles: Consoles) -> No
     page.goto(f"/console/requests/{grant_id}")
     assert "1 more fields are withheld" in page.locator("main").inner_text()
     decide(page, "Approve")
-    page.get_by_role("heading", name="Status").wait_for()
+    page.get_by_role("heading", name="In force").wait_for()
     assert page.get_by_role("row", name="visible").count() == len(names)
     assert "Originally requested" not in page.locator("main").inner_text()
 
@@ -492,7 +582,7 @@ def test_expiry_date_is_consistent_across_pages(consoles: Consoles) -> None:
     desk.get_by_label("Valid until").fill(last.isoformat())
     desk.get_by_role("button", name="Submit request").click()
     day = Translator("en").format_date(Translator("en").midnight_ms(last.isoformat()))
-    assert f"Valid until\n{day}\n" in desk.locator("main").inner_text()
+    assert f"Valid until\n{day}, 23:59:59 UTC\n" in desk.locator("main").inner_text()
     owner = consoles.person("tax-office")
     owner.goto(f"/console/requests/{desk.url.rpartition('/')[2]}")
     decide(owner, "Approve")

@@ -162,6 +162,7 @@ def page(browser: "Browser", site: Site) -> Iterator["Page"]:
 
 
 def read_states(page: "Page") -> list[str]:
+    page.locator("details:has(.seal)").evaluate_all("all => all.forEach(each => each.open = true)")
     page.wait_for_function("!document.querySelector('button[data-proof]:not([data-state])')")
     return list(
         page.locator("button[data-proof]").evaluate_all("all => all.map(e => e.dataset.state)")

@@ -124,7 +124,7 @@ def share_and_revoke(population: Machine, housing: Machine, tokens: dict[str, st
         page.get_by_role("radio", name="Approve", exact=True).check()
         page.get_by_role("button", name="Sign the decision").click()
         page.get_by_role("button", name="Confirm").click()
-        page.get_by_role("heading", name="Status").wait_for()
+        page.get_by_role("heading", name="In force").wait_for()
         result = housing.run(lookup)
         assert "Hill" in result and "Ana" not in result
         open_receipt(page)

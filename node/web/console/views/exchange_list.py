@@ -32,7 +32,7 @@ from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_unscoped, get_visible_grant
 from node.web.statistics.reader import ROWS_MAX, Selection
 
-PAGE_SIZE, LATEST_MAX = 25, 10
+PAGE_SIZE, LATEST_MAX = 25, 5
 """Maximum number of exchanges on this page, and on a grant's page."""
 
 NO_GRANT = "none"

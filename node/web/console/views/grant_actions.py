@@ -36,6 +36,9 @@ from node.web.handlers.submit import WriteOptions, write
 COMMENT_MAX = 500
 """Maximum length of a reason, question or answer, in characters."""
 
+UNCONFIRMED_ACTIONS = ("accept", "ask", "answer")
+"""The actions that have no confirmation page, because they leave the request open."""
+
 _RESPONSES = {
     "decide": ("approve", "ask", "refuse", "accept"),
     "answer": ("answer", "retract"),
@@ -138,7 +141,7 @@ async def _submit(ctx: PageContext, grant: Grant) -> None:
     if action == "approve":
         await _approve(ctx, grant, version)
         return
-    if action not in ("accept", "ask", "answer"):  # these leave the request open
+    if action not in UNCONFIRMED_ACTIONS:
         terms = grant.allowed_terms if action in ("refuse", "retract") else grant.request
         if action == "defer":
             terms = replace(terms, deferred_until_ms=until_ms)

@@ -33,7 +33,7 @@ from node.web.console.page_context import (
 )
 from node.web.console.seals import cite_grant
 from node.web.console.views.exchange_list import list_latest_exchanges
-from node.web.console.views.grant_actions import list_actions, submit_action
+from node.web.console.views.grant_actions import UNCONFIRMED_ACTIONS, list_actions, submit_action
 from node.web.console.views.grant_history import (
     build_history_table,
     describe_history,
@@ -70,6 +70,9 @@ FIELD_ROWS_MAX = 60
 
 Each requested field needs its checkbox, because an approval excludes unchecked fields.
 """
+
+DECIDED_FIELD_ROWS_MAX = 12
+"""Like `FIELD_ROWS_MAX`, for a grant that awaits no decision."""
 
 
 class FieldRow(NamedTuple):
@@ -142,7 +145,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         is_valid = find_grant_status_refusal(grant, time_ms=now_ms) is None
         policy = get_policy(view, grant.request.provider, grant.request.dataset)
         rows = _field_rows(ctx, view, grant, active_grants)
-        row_count = _count_shown_rows(rows)
+        row_count = _count_shown_rows(rows, FIELD_ROWS_MAX if awaited else DECIDED_FIELD_ROWS_MAX)
         allowed_terms = grant.allowed_terms
         context: dict[str, Any] = {
             "grant": grant,
@@ -163,7 +166,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "has_subjects": has_subjects,
             "needs_consent": published and needs_consent(view, grant.latest_request, published),
             "service": service,
-            "co_approvers": () if published is None else published.offer.co_approvers,
+            "unconfirmed_actions": UNCONFIRMED_ACTIONS,
             "retention": retention_view(view, grant),
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
             "actions": actions,
@@ -173,6 +176,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "has_policy": policy is not None and policy.document is not None,
             "now_ms": now_ms,
             "rows": rows[:row_count],
+            "field_count": len(rows),
             "hidden_row_count": len(rows[row_count:]),
             "other_grants": [other for other in active_grants if other.grant_id != grant.grant_id],
             "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
@@ -251,11 +255,11 @@ def _field_rows(
     return sorted(rows, key=lambda row: row.is_withheld)
 
 
-def _count_shown_rows(rows: Sequence[FieldRow]) -> int:
+def _count_shown_rows(rows: Sequence[FieldRow], rows_max: int) -> int:
     """Return how many rows to show. Withheld operations are only counted."""
     if any(row.operation for row in rows):
         return sum(not row.is_withheld for row in rows)
-    return max(FIELD_ROWS_MAX, sum(not row.is_withheld for row in rows))
+    return max(rows_max, sum(not row.is_withheld for row in rows))
 
 
 def _prior_usage(
