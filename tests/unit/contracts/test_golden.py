@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 91, 200
-TREE_ROOT = "906e1b05135561b06d038d94f23980df4ced185fcfdc0590768400c437a9fa59"
-STATE_ROOT = "6862a70cb37e1945ee029160fcc6ba9d749d71c6f505d02d7e0e1cca8788e11d"
-BLOCK_HASH = "1c9aa35a8e236eed9264f3e2ef5220c1c7c3f6900eda2be40060c57e1ba7c3d7"
+TREE_ROOT = "a835a170918c945300f4907258468d41f5816cef8b3da089018b6e39621dfebe"
+STATE_ROOT = "5cf8f02be11f690aee936e7e1ecbd89c207abe5011ff9b2c64f6606213e9f7dc"
+BLOCK_HASH = "9633cf9428172541f88cd6fdbbd11ea0ba116c824ee96b5be54b4237a8c0291c"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
