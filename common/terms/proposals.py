@@ -57,7 +57,7 @@ def describe_retained_evidence(
     _: Language, department: str, *, until_ms: int, has_legal_hold: bool
 ) -> str:
     """Tell voters what retiring a department would cost (`contracts.retained_evidence`)."""
-    values = {"who": department, "time": _.format_boundary(until_ms, is_end=True)}
+    values = {"who": department, "time": _.format_end(until_ms)}
     retention = (
         _("%(who)s holds evidence of accesses that must be retained until %(time)s.") % values
     )
