@@ -180,7 +180,12 @@ def dataset_add(
             published = fetch_offer(client, found.entry["name"])
             removed = [field["name"] for field in found.entry["removed_fields"]]
             settings |= {"table": found.title} if is_table else {}
-            plan = stack.enter_context(plan_revision(source, config, settings, published, removed))
+            has_field_list = bool(terms["fields"])
+            plan = stack.enter_context(
+                plan_revision(
+                    source, config, settings, published, removed, has_field_list=has_field_list
+                )
+            )
             terms = complete_terms(terms, plan, published)
         offer, answered = _complete_offer(client, plan, terms, prompter)
     if published is not None and not list_dataset_rows(Language("en"), offer, published):

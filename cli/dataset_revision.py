@@ -34,6 +34,8 @@ def plan_revision(
     given: dict[str, Any],
     published: dict[str, Any],
     removed: Collection[str],
+    *,
+    has_field_list: bool,
 ) -> Iterator[TableSourcePlan]:
     """Draft the published fields whose columns still exist, and the source's other columns.
 
@@ -41,9 +43,11 @@ def plan_revision(
         given: The settings that options have given.
         published: The dataset, as a body of `PUT /v1/datasets/{name}`.
         removed: The names of its removed fields.
+        has_field_list: Whether --field says which fields to keep.
 
     Raises:
-        CommandError: The dataset has another source or other settings, or it cannot be read.
+        CommandError: The dataset has another source or other settings, it cannot be read, or a
+            column may have been renamed.
     """
     name = published["name"]
     settings = _get_settings(location, config, given, name)
@@ -63,6 +67,14 @@ def plan_revision(
         fields = {each["name"]: each for each in published["fields"] if each["name"] not in lost}
         if not fields:
             raise CommandError("the source has none of the published columns", "Restore them.")
+        others = [each["name"] for each in draft.offer["fields"] if each["name"] not in fields]
+        if lost and others and not has_field_list:  # a removal cannot be undone
+            raise CommandError(
+                f"the source has no column for {', '.join(sorted(lost))}, which may have been "
+                f"renamed: it has the unpublished columns {', '.join(others)}",
+                f"If so, map the field to its new column with `columns` in {config.file}. To "
+                f"remove it for good, run `concordat dataset remove-field {name} {min(lost)}`.",
+            )
         for field in draft.offer["fields"]:
             if field["name"] in draft.columns:
                 heading = draft.columns[field["name"]]

@@ -121,7 +121,8 @@ def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
 def _format_availability(details: dict[str, Any]) -> str:
     """State whether the grant allows an exchange, as far as the ledger can tell."""
     if details["denial_code"] is not None:
-        return f"not allowed now ({details['denial_code']})"
+        when = "any more" if details["denial_code"] == "department-retired" else "now"
+        return f"not allowed {when} ({details['denial_code']})"
     units = {"rows_max": "rows", "size_bytes_max": "bytes", "subjects_max": "data subjects"}
     limited = [unit for name, unit in units.items() if details["limits"][name]]
     if not limited or not details["exchanges"]:
@@ -148,7 +149,7 @@ def _summarize_grant(details: dict[str, Any], zone: tzinfo) -> dict[str, str | l
     )
     is_undecided = details["decided"] == details["requested"]
     return {
-        "Status": f"{details['status']}, version {details['version']}",
+        "Status": f"{_format_plain_status(details)}, version {details['version']}",
         "Reason": details["reason"],
         "Exchanges": _format_availability(details),
         "Next": format_next_action(details["next_action"], zone),
@@ -251,12 +252,16 @@ def _summarize_effect(
 
 def format_status(item: dict[str, Any]) -> str:
     """Return the API's status, with the reason if an approved grant allows no exchanges now."""
-    is_open = item["status"] in ("requested", "approved", "suspended")
-    if is_open and item["denial_code"] == "department-retired":
-        return "ended (a party is retired)"
-    if item["status"] == "approved" and not item["allows_exchange"]:
+    status = _format_plain_status(item)
+    if status == "approved" and not item["allows_exchange"]:
         return f"approved (no exchanges now: {item['denial_code']})"
-    return str(item["status"])
+    return status
+
+
+def _format_plain_status(item: dict[str, Any]) -> str:
+    is_open = item["status"] in ("requested", "approved", "suspended")
+    has_lost_party = is_open and item["denial_code"] == "department-retired"
+    return "ended (a party is retired)" if has_lost_party else str(item["status"])
 
 
 def format_next_action(next_action: dict[str, Any] | None, zone: tzinfo) -> str:

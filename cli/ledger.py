@@ -32,6 +32,9 @@ Record = dict[str, Any]
 
 PAGE_RECORDS_MAX = 500
 
+ROUTINE_PAGES_MAX = 20
+"""Limits the search for decisions at a node that has no index of them, and must scan its ledger."""
+
 
 @click.group(cls=SectionedGroup)
 def ledger() -> None:
@@ -144,13 +147,13 @@ def _iter_decisions(
     if height == 0 or count == 0:
         return
     block = client.get(f"/v1/blocks/{height}")
-    items = client.pages(
+    pages = client.iter_pages(
         "/v1/ledger/decisions",
         department=department,
         last_leaf=block["tree_size"] + block["record_count"],
         limit=min(count, PAGE_RECORDS_MAX),
     )
-    for is_run, group in groupby(items, _is_run):
+    for is_run, group in groupby(_iter_items(pages), _is_run):
         if is_run:
             yield reduce(_join_runs, group)  # a run can continue on the next page
             continue
@@ -159,6 +162,17 @@ def _iter_decisions(
             count -= 1
             if count == 0:
                 return
+
+
+def _iter_items(pages: Iterator[dict[str, Any]]) -> Iterator[Record]:
+    """Yield the pages' items, until `ROUTINE_PAGES_MAX` in a row have had no decision."""
+    routine_pages = 0
+    for page in pages:
+        yield from page["items"]
+        routine_pages = routine_pages + 1 if all(map(_is_run, page["items"])) else 0
+        if routine_pages == ROUTINE_PAGES_MAX and page["next"] is not None:
+            error_console.print("Older records were not searched. Narrow the search with --kind.")
+            return
 
 
 def _is_run(item: Record) -> bool:

@@ -12,6 +12,7 @@ from pathlib import Path
 import httpx2
 
 from common.text_files import read_text_file
+from ledger.timestamps import format_time
 
 EXPIRY_HEADER = "Concordat-Token-Expires"
 """The response header with the expiry of the request's token (RFC 3339), if that is near."""
@@ -73,8 +74,9 @@ def warn_about_expiry(response: httpx2.Response) -> None:
 @lru_cache(maxsize=64)
 def _warn_once(address: str, timestamp: str) -> None:
     with suppress(ValueError, OverflowError):  # the node is not trusted
-        expiry = datetime.fromisoformat(timestamp).astimezone(UTC)
+        expiry = datetime.fromisoformat(timestamp)
+        time = format_time(round(expiry.timestamp() * 1000), expiry.tzinfo or UTC)
         sys.stderr.write(
-            f"warning: your token for {address} expires on {expiry:%Y-%m-%d %H:%M:%S} UTC. Ask the "
-            "node's operator for a new one, which `concordat-node token rotate` creates.\n"
+            f"warning: your token for {address} expires on {time}. Ask the node's operator for a "
+            "new one, which `concordat-node token rotate` creates.\n"
         )

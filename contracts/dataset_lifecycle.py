@@ -136,6 +136,8 @@ def withdraw(context: Context, body: DatasetWithdraw) -> Refusal | None:
         return Refusal("unknown-dataset", f"{context.department}/{body.name}")
     if current.status == "withdrawn":
         return Refusal("dataset-withdrawn", f"{context.department}/{body.name}")
+    if current.is_access_log:  # a host could otherwise close a merged department's log for good
+        return Refusal("invalid-dataset", f"My data needs {body.name}, so it cannot be withdrawn")
     withdrawn = msgspec.structs.replace(current, status="withdrawn", changed_height=context.height)
     context.state.put(dataset_key(context.department, body.name), encode(withdrawn))
     return None

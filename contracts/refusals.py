@@ -42,7 +42,8 @@ REFUSALS: dict[str, ErrorCode] = {
     "department-suspended": Denied(
         "The department is suspended. It may still end grants and settle earlier exchanges, but "
         "may not request or provide data.",
-        "Ask the other departments to resume it: `concordat consortium status`.",
+        "If it was merged, use its successor's datasets. Otherwise ask the other departments to "
+        "resume it: `concordat consortium status`.",
     ),
     "department-retired": Denied(
         "The department has left the consortium permanently, and its datasets and grants have "
@@ -127,8 +128,8 @@ REFUSALS: dict[str, ErrorCode] = {
     ),
     "invalid-voters": InvalidRequest(
         "There would be too few or too many voters, or they are not sorted.",
-        "Make the new node a voter (--votes), choose other voters, or first change voters-min or "
-        "voters-max.",
+        "Add a voter (`change-voters --join`, or --votes for a replacement), or first change the "
+        "setting voters-min or voters-max.",
     ),
     "voter-change-in-progress": InvalidRequest(
         "A change of voters is in progress.", "Try again shortly, when it has finished."
@@ -217,8 +218,8 @@ REFUSALS: dict[str, ErrorCode] = {
     ),
     "field-in-use": InvalidRequest(
         "A field cannot be removed while a grant names it or filters on it, even an expired one.",
-        "Ask each consumer to amend or withdraw its grant. Or refuse the pending requests, and "
-        "revoke the other grants. Then repeat the change.",
+        "Have each consumer amend or withdraw its grant, and approve those amendments. Or refuse "
+        "the requests, and revoke the other grants. Then repeat the change.",
     ),
     "field-removed": InvalidRequest(
         "The name belongs to a removed field. Old receipts refer to it, so it is never used again.",

@@ -18,7 +18,7 @@ class RetainedEvidence(NamedTuple):
     """The evidence that a department holds as a provider or as a consumer.
 
     Attributes:
-        until_ms: Unix time at which the last retention ends. It may have passed, under a hold.
+        until_ms: Unix time at which the last retention ends. Under a hold, it may be past or 0.
         has_legal_hold: Whether a legal hold keeps some of it indefinitely.
     """
 
@@ -31,16 +31,17 @@ def find_retained_evidence(
 ) -> RetainedEvidence | None:
     """Return the evidence that is still retained at `time_ms`, or None if there is none.
 
-    Visits to My data do not count, or residents would postpone the date for ever. Only the grants
-    of unexpired periods are read, so the cost does not depend on the ledger's age.
+    Visits to My data count only under a legal hold, or residents would postpone the date for ever.
+    Only the grants of unexpired periods are read, so the cost does not depend on the ledger's age.
     """
     latest: dict[bytes, tuple[Grant, int]] = {}
     for provider in iter_providers(ledger):
         for number in get_provider_periods(view, provider).retained:
             for grant, _ in iter_period_grants(ledger, view, provider, number):
-                if department in (provider, grant.consumer) and not serves_my_data(view, grant):
+                if department in (provider, grant.consumer):
                     latest[grant.grant_id] = (grant, number)
-    until_ms = max((get_due_ms(view, *each) for each in latest.values()), default=0)
+    accesses = [each for each in latest.values() if not serves_my_data(view, each[0])]
+    until_ms = max((get_due_ms(view, *each) for each in accesses), default=0)
     has_legal_hold = any(get_holds(view, grant) for grant, _ in latest.values())
     if until_ms <= time_ms and not has_legal_hold:
         return None

@@ -16,9 +16,9 @@ def to_datetime(time_ms: int) -> datetime:
     return _EPOCH + timedelta(milliseconds=min(time_ms, LATEST_MS))
 
 
-def format_date(time_ms: int) -> str:
+def format_date(time_ms: int, zone: tzinfo = UTC) -> str:
     """Format a timestamp as YYYY-MM-DD."""
-    return to_datetime(time_ms).date().isoformat()
+    return to_datetime(time_ms).astimezone(zone).date().isoformat()
 
 
 def format_rfc3339(time_ms: int, *, timespec: str = "seconds", zone: tzinfo = UTC) -> str:

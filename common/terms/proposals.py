@@ -58,12 +58,17 @@ def describe_retained_evidence(
 ) -> str:
     """Tell voters what retiring a department would cost (`contracts.retained_evidence`)."""
     values = {"who": department, "time": _.format_end(until_ms)}
-    retention = (
-        _("%(who)s holds evidence of accesses that must be retained until %(time)s.") % values
+    sentences = []
+    if until_ms:
+        sentences.append(
+            _("%(who)s holds evidence of accesses that must be retained until %(time)s.")
+        )
+    if has_legal_hold:
+        sentences.append(_("A legal hold keeps evidence of %(who)s until the hold is released."))
+    sentences.append(
+        _("After its retirement, neither residents nor auditors can get its access log.")
     )
-    hold = [_("A legal hold keeps some of it beyond that time.")] if has_legal_hold else []
-    loss = _("After its retirement, neither residents nor auditors can get its access log.")
-    return " ".join([retention, *hold, loss])
+    return " ".join(sentences) % values
 
 
 def list_action_rows(

@@ -49,7 +49,7 @@ from node.system.trusted_time import system_time_ms
 
 PREFIX = "cct_"
 
-EXPIRES_SOON_MS = 14 * DAY_MS
+CREDENTIAL_WARNING_MS = 14 * DAY_MS
 """How long before a token or certificate expires the warnings about it start."""
 
 log = structlog.get_logger("concordat")
@@ -88,8 +88,8 @@ class Token:
         return bool(self.datasets) or self.application is not None
 
     def expires_soon(self, now_ms: int) -> bool:
-        """Return whether the token expires within `EXPIRES_SOON_MS`, or has expired."""
-        return self.expires_at_ms <= now_ms + EXPIRES_SOON_MS
+        """Return whether the token expires within `CREDENTIAL_WARNING_MS`, or has expired."""
+        return self.expires_at_ms <= now_ms + CREDENTIAL_WARNING_MS
 
     def is_same_as(self, other: "Token") -> bool:
         """Compare, ignoring what a rotation changes: it must not interrupt running requests."""
@@ -107,7 +107,7 @@ class TokenStore:
 
     Attributes:
         path: The file's location. It may be reassigned.
-        removed: Current tokens that were loaded earlier and have since been revoked or changed.
+        removed: Tokens that were loaded earlier and have since been revoked or changed.
     """
 
     def __init__(self, path: Path) -> None:
@@ -295,8 +295,7 @@ class TokenStore:
         self._replace({token.sha256: token for token in tokens}, file_version)
 
     def _replace(self, tokens: dict[str, Token], file_version: tuple[int, ...] | None) -> None:
-        current = {token for token in self._tokens.values() if not token.is_replaced}
-        self.removed |= current.difference(tokens.values())
+        self.removed |= set(self._tokens.values()).difference(tokens.values())
         self._tokens, self._file_version = tokens, file_version
 
     def _write(self, tokens: list[Token]) -> None:

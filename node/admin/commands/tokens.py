@@ -120,8 +120,11 @@ def token_rotate(config_path: Path, name: str, days: int, overlap_hours: int) ->
     replaced = [x for x in tokens.all(include_replaced=True) if x.name == name and x.is_replaced]
     until_ms = max((each.expires_at_ms for each in replaced), default=None)
     report(old_token_expires=until_ms and format_rfc3339(until_ms))
-    overlap = "no longer works" if until_ms is None else f"works until {format_time(until_ms)}"
-    click.echo(f"The new token expires on {format_time(expires_at_ms)}.", err=True)
+    zone = config.console.zone
+    overlap = (
+        "no longer works" if until_ms is None else f"works until {format_time(until_ms, zone)}"
+    )
+    click.echo(f"The new token expires on {format_time(expires_at_ms, zone)}.", err=True)
     click.echo(f"The old token {overlap}.", err=True)
     _warn_about_other_nodes(config, "still have the old token instead of the new one")
 
@@ -153,7 +156,7 @@ def token_list(config_path: Path) -> None:
         (
             f"{entry.name} (replaced)" if entry.is_replaced else entry.name,
             entry.role,
-            format_time(entry.expires_at_ms),
+            format_time(entry.expires_at_ms, config.console.zone),
             ", ".join(entry.datasets) or "all",
             entry.application or "",
         )
@@ -182,7 +185,8 @@ def token_revoke(config_path: Path, name: str) -> None:
 def _unknown_token(name: str) -> ConfigInvalid:
     return ConfigInvalid(
         f"there is no token named {name}",
-        remedy="List the tokens with `concordat-node token list`.",
+        remedy="List the tokens with `concordat-node token list`. For a hosted department's token, "
+        "pass that department's node.toml with --config.",
     )
 
 

@@ -141,10 +141,12 @@ def _check_console(
     text = f"{url} leads to a node of {owner[:64]}"
     if response.certificate_expires_ms is not None:
         expires_ms = response.certificate_expires_ms
-        check = check_served_certificate(name, url, expires_ms=expires_ms, now_ms=system_time_ms())
+        check = check_served_certificate(
+            name, url, expires_ms=expires_ms, now_ms=system_time_ms(), zone=config.console.zone
+        )
         if check.state != "ok":
             return check
-        text += f"; its certificate expires on {format_date(expires_ms)}"
+        text += f"; its certificate expires on {format_date(expires_ms, config.console.zone)}"
     return HealthCheck(name, "ok", text)
 
 

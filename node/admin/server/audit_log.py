@@ -222,15 +222,10 @@ class LostChanges:
 def _compute_digests(department: DepartmentContext) -> dict[str, str]:
     """Return a keyed digest of each current token, source, setting and backup, by name."""
     config = department.config
-    items: dict[str, Any] = {
-        _token_label(token): (
-            token.sha256,
-            token.expires_at_ms,
-            token.datasets,
-            token.application,
-        )
-        for token in department.tokens.all()
-    }
+    items: dict[str, Any] = {}
+    for token in department.tokens.all(include_replaced=True):
+        entry = (token.sha256, token.expires_at_ms, token.datasets, token.application)
+        items.setdefault(_token_label(token), []).append(entry)
     for name, source in config.sources.items():
         items[f"source {_escape(name)}"] = source
     items |= {f"setting {name}": getattr(config, name) for name in TABLES if name != "sources"}

@@ -22,8 +22,10 @@ from typing import Any, NamedTuple
 import aiohappyeyeballs
 
 from common.connection_faults import ConnectionFault, diagnose
+from ledger.errors import Malformed
 from node.config import parse_address
 from node.errors import LocalizedText
+from node.replication.peers.frames import PEER_ERRORS
 from node.system.listener import to_dialable_host
 
 Address = tuple[int, Any]
@@ -275,6 +277,9 @@ def explain_dial_error(error: Exception) -> DialFailure:
             return DialFailure(str(error), LocalizedText(ConnectionFault.NO_ROUTE.remedy))
         case OSError() if error.strerror:
             return DialFailure(error.strerror, LocalizedText(fault.remedy) if fault.remedy else "")
+        case Malformed():  # its message can quote what the peer sent
+            explanation = PEER_ERRORS["malformed"]
+            return DialFailure(LocalizedText("it sent a malformed message"), explanation.remedy)
     was_closed = isinstance(error, EOFError) or not str(error)
     return DialFailure(
         LocalizedText("the connection was closed immediately") if was_closed else str(error),

@@ -14,6 +14,7 @@ from node.replication.peers.frames import (
     GOODBYE,
     HELLO,
     HELLO_BYTES_MAX,
+    PEER_ERRORS,
     FrameType,
     Goodbye,
     PeerLimits,
@@ -262,7 +263,9 @@ class OutboundConnector:
         self, connection: PeerConnection, goodbye: Goodbye
     ) -> ConnectionRefusedError:
         self._report_problem(goodbye.code, goodbye.detail, connection)
-        return ConnectionRefusedError(goodbye.detail)
+        # The reason reaches health warnings, so the peer must not be able to choose its words.
+        explanation = PEER_ERRORS.get(goodbye.code, PEER_ERRORS["malformed"])
+        return ConnectionRefusedError(explanation.meaning.rstrip("."))
 
     def _report_problem(self, code: str, detail: str, connection: PeerConnection) -> None:
         """Report a connection problem once, until the peer connects or the problem changes."""

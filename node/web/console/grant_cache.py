@@ -29,7 +29,7 @@ The limit is divided fairly among consumers, so that none can crowd out the othe
 RECENT_MS = 14 * DAY_MS
 """How long a consumer is shown that its access has changed. Ended grants stay indexed that long."""
 
-EXPIRED_MS = 90 * DAY_MS
+EXPIRED_SHOWN_MS = 90 * DAY_MS
 """How long a consumer is reminded of an expired grant. Such grants stay indexed that long."""
 
 _KIND_PREFIXES = ("grant.", "emergency.", "retention.hold", "retention.release")
@@ -145,7 +145,7 @@ class GrantCache:
     def ending(
         self, view: LedgerView, consumer: str, *, now_ms: int, until_ms: int
     ) -> Iterator[Grant]:
-        """Yield a consumer's approved grants that end from `EXPIRED_MS` ago to `until_ms`."""
+        """Yield a consumer's approved grants that end from `EXPIRED_SHOWN_MS` ago to `until_ms`."""
         return self._select(
             view,
             now_ms,
@@ -208,7 +208,7 @@ class GrantCache:
         open_until_ms: float = 0 if is_revoked else end_ms
         if awaited is not None:  # of the awaited actions, only confirming an emergency lapses
             open_until_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
-        kept_ms = EXPIRED_MS if grant.status == "approved" else RECENT_MS
+        kept_ms = EXPIRED_SHOWN_MS if grant.status == "approved" else RECENT_MS
         self._summaries[grant.grant_id] = _Summary(
             consumer=grant.consumer,
             provider=request.provider,

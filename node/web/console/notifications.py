@@ -310,7 +310,7 @@ class Notifier:
         visible = {check.key for check in department.health_checks}
         warnings = [
             _health_notification(check, department.name)
-            for check in department.health.notices.select(department.health.checks)
+            for check in department.health.warning_tracker.select(department.health.checks)
             if check.key in visible
         ]
         try:
@@ -435,6 +435,8 @@ class Notifier:
     def _describe_node(self) -> str:
         """Name this node, so that the operator can tell it from the department's others."""
         node = self._department.node
+        if self._department.is_hosted:
+            return node.department
         return f"{node.department} ({socket.gethostname()}, {node.identity.node_id.hex()[:16]})"
 
     def _describe(self, item: Notification) -> Iterator[str]:

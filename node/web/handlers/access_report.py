@@ -151,11 +151,11 @@ def _describe(
             "sender": get_department_title(view, grant.consumer, _),
             "recipient": get_department_title(view, request.provider, _),
         }
-    is_own_visit = serves_my_data(view, grant)
+    recipient = get_department_title(view, grant.consumer, _)
+    if serves_my_data(view, grant):
+        recipient = _("%(who)s, for My data") % {"who": recipient}
     return (
-        _("You, through My data")
-        if is_own_visit
-        else get_department_title(view, grant.consumer, _),
+        recipient,
         access,
         _.localize(get_grant_dataset(view, grant)),
         ", ".join(titles[request.dataset_name].get(each, each) for each in fields)

@@ -34,8 +34,8 @@ async def check_action(department: DepartmentContext, action: Action) -> list[st
     """Check an action that the ledger would accept, and return warnings for its proposer.
 
     Raises:
-        Problem: A resident number would have two spellings, nobody could sign in at an issuer, or
-            a retirement would abandon evidence without saying so.
+        Problem: A resident number would have two spellings, nobody could sign in at an issuer, a
+            retirement would abandon evidence without saying so, or a title would mislead.
     """
     match action:
         case SetResidentNumber(number) if error := find_declaration_error(number):
@@ -56,7 +56,7 @@ def _check_membership_change(department: DepartmentContext, action: Action) -> l
             case RetireNode():
                 return _list_unserved_evidence(view, action.node_id, now_ms)
             case RenameDepartment():
-                return _list_dropped_translations(view, action)
+                return _check_title(view, action)
     return []
 
 
@@ -87,12 +87,11 @@ def _list_merger_gaps(view: LedgerView, name: str) -> Iterator[str]:
         yield f"{name} is the portal, so My data will stop; move the portal first"
     if not list_serving_nodes(view, name):
         yield f"no node serves {name}, so its access log is unavailable until it has a host"
-    offered = []
-    for dataset in view.datasets(name):
-        if dataset.is_access_log and dataset.status == "withdrawn":
-            yield f"{name} has withdrawn its access log, so only auditors can see its accesses"
-        elif not dataset.is_access_log and dataset.status == "offered":
-            offered.append(dataset.offer.name)
+    offered = [
+        dataset.offer.name
+        for dataset in view.datasets(name)
+        if dataset.status == "offered" and not dataset.is_access_log
+    ]
     if offered:
         yield f"{name} has not withdrawn these datasets: {', '.join(offered)}"
 
@@ -109,7 +108,16 @@ def _list_unserved_evidence(view: LedgerView, node_id: NodeId, now_ms: int) -> l
     ]
 
 
-def _list_dropped_translations(view: LedgerView, action: RenameDepartment) -> list[str]:
+def _check_title(view: LedgerView, action: RenameDepartment) -> list[str]:
+    titles = {action.title, *dict(action.translations).values()}
+    if any(title != " ".join(title.split()) for title in titles):
+        raise Problem(
+            "invalid-request", "a title must be one line, with single spaces between words"
+        )
+    for name, other in view.read_members().items():
+        is_taken = not titles.isdisjoint({other.title, *dict(other.translations).values()})
+        if is_taken and name != action.department and other.status == "active":
+            raise Problem("invalid-request", f"{name} already has this title; choose another")
     member = get_member(view, action.department)
     dropped = dict(member.translations if member else ()).keys() - dict(action.translations)
     return [f"the title will no longer have a translation into {tag}" for tag in sorted(dropped)]

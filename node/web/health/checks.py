@@ -9,15 +9,17 @@ checks. A node is healthy if no check has failed.
 | `warning` | The node works, but action is needed within days.    |
 | `failed`  | Something is not working now.                        |
 
-Every check that is not `ok` is also a *notice*: the running node shows it in the Inbox, logs it and
-sends it by email. The remaining checks are in `node.web.health.runtime_checks`.
+A running node shows every check that is not `ok` in the Inbox, logs it and sends it by email.
+The remaining checks are in `node.web.health.runtime_checks`.
 """
 
 import json
+import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from datetime import tzinfo
 from hashlib import sha256
 from pathlib import Path
 from shlex import join, quote
@@ -44,7 +46,7 @@ from node.replication.storage.leveldb import check_store_exists
 from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
 from node.system.trusted_time import ClockReading
 from node.web.tls_certificate import create_tls_context, tls_files
-from node.web.tokens import EXPIRES_SOON_MS, Token, TokenStore
+from node.web.tokens import CREDENTIAL_WARNING_MS, Token, TokenStore
 
 State = Literal["ok", "warning", "failed"]
 
@@ -54,6 +56,9 @@ STATES: tuple[State, ...] = get_args(State)
 
 NAMES_MAX = 8
 """Maximum number of names listed in one message."""
+
+PLAIN_WORDS_MAX = 200
+"""Maximum number of characters that a message quotes from another node."""
 
 TOKENS_MAX = 20
 """Maximum number of tokens that get a warning or a metric: those that expire first."""
@@ -125,9 +130,9 @@ class HealthCheck:
 
     @property
     def key(self) -> str:
-        """Identifies a problem while it lasts. It ignores the text, whose figures keep changing."""
-        remedy_digest = sha256(self.remedy.encode()).hexdigest()[:16]
-        return f"{self.name} {self.state} {self.department} {remedy_digest}"
+        """Identifies a problem while it lasts. It ignores figures, which keep changing."""
+        words = f"{self.state} {re.sub('[0-9]+', '', self.text)} {self.remedy}"
+        return f"{self.name} {self.department} {sha256(words.encode()).hexdigest()[:16]}"
 
     def to_json(self) -> dict[str, str]:
         """Return the name, state, text and remedy."""
@@ -170,6 +175,11 @@ def format_names(names: Sequence[str]) -> str:
     return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
+def to_plain_words(text: str) -> str:
+    """Reduce a text that another node can influence, so that it has no link or command."""
+    return " ".join(re.findall("[A-Za-z0-9_-]+[,:]?", text))[:PLAIN_WORDS_MAX]
+
+
 def format_command(config: Config, *arguments: str) -> str:
     """Return a `concordat-node` command for this configuration, which works in any directory."""
     path = config.file.parent.resolve() / config.file.name
@@ -190,11 +200,22 @@ def run_local_checks(
     ):
         with catch_as_failed_check(name, checks):
             checks.append(check(config, now_ms))
-    for each in (config, *hosted_configs):
-        with catch_as_failed_check("tokens", checks):
-            checks.extend(_check_tokens(each, now_ms))
-        with catch_as_failed_check("certificate", checks):
-            checks.extend(_check_client_certificates(each, now_ms))
+    checks += _check_credentials(config, now_ms)
+    # They stop only that department, so they must not mark the whole node as unhealthy.
+    checks += [
+        replace(check, state="warning") if check.state == "failed" else check
+        for hosted in hosted_configs
+        for check in _check_credentials(hosted, now_ms)
+    ]
+    return checks
+
+
+def _check_credentials(config: Config, now_ms: int) -> list[HealthCheck]:
+    checks: list[HealthCheck] = []
+    with catch_as_failed_check("tokens", checks):
+        checks.extend(_check_tokens(config, now_ms))
+    with catch_as_failed_check("certificate", checks):
+        checks.extend(_check_client_certificates(config, now_ms))
     return checks
 
 
@@ -258,20 +279,20 @@ def _read_expiry_ms(certificate_file: Path) -> int:
 
 
 def check_expiry(
-    name: str, subject: str, remedy: str, *, expires_ms: int, now_ms: int
+    name: str, subject: str, remedy: str, *, expires_ms: int, now_ms: int, zone: tzinfo
 ) -> HealthCheck:
-    """Warn from `EXPIRES_SOON_MS` before a token or certificate expires, and fail afterwards."""
-    values = {"what": subject, "time": format_time(expires_ms)}
+    """Warn from `CREDENTIAL_WARNING_MS` before a token or certificate expires, and then fail."""
+    values = {"what": subject, "time": format_time(expires_ms, zone)}
     if expires_ms <= now_ms:
         text = LocalizedText("%(what)s expired on %(time)s, and is no longer accepted", **values)
         return HealthCheck(name, "failed", text, remedy, expires_ms)
-    if expires_ms <= now_ms + EXPIRES_SOON_MS:
+    if expires_ms <= now_ms + CREDENTIAL_WARNING_MS:
         text = LocalizedText("%(what)s expires on %(time)s", **values)
         return HealthCheck(name, "warning", text, remedy, expires_ms)
-    text = LocalizedText(
-        "%(what)s is valid until %(day)s", what=subject, day=format_date(expires_ms)
+    day = format_date(expires_ms, zone)
+    return HealthCheck(
+        name, "ok", LocalizedText("%(what)s is valid until %(day)s", what=subject, day=day)
     )
-    return HealthCheck(name, "ok", text)
 
 
 def _describe_renewal(certificate_file: Path, key_file: Path) -> str:
@@ -289,7 +310,14 @@ def _check_certificate(config: Config, now_ms: int) -> HealthCheck:
         text = LocalizedText("none: applications use plain HTTP, or a proxy terminates TLS")
         return HealthCheck("certificate", "ok", text)
     subject, remedy = config.http.tls_certificate, _describe_renewal(*tls_files(config))
-    return check_expiry("certificate", subject, remedy, expires_ms=expires_ms, now_ms=now_ms)
+    return check_expiry(
+        "certificate",
+        subject,
+        remedy,
+        expires_ms=expires_ms,
+        now_ms=now_ms,
+        zone=config.console.zone,
+    )
 
 
 def _check_client_certificates(config: Config, now_ms: int) -> Iterator[HealthCheck]:
@@ -302,7 +330,14 @@ def _check_client_certificates(config: Config, now_ms: int) -> Iterator[HealthCh
             continue
         subject = LocalizedText("the client certificate of the source %(name)s", name=name)
         remedy = _describe_renewal(*files)
-        check = check_expiry("certificate", subject, remedy, expires_ms=expires_ms, now_ms=now_ms)
+        check = check_expiry(
+            "certificate",
+            subject,
+            remedy,
+            expires_ms=expires_ms,
+            now_ms=now_ms,
+            zone=config.console.zone,
+        )
         yield replace(check, department=config.node.department)
 
 
@@ -325,7 +360,12 @@ def _check_tokens(config: Config, now_ms: int) -> Iterator[HealthCheck]:
             command=format_command(config, "token", "rotate", token.name),
         )
         check = check_expiry(
-            "tokens", subject, remedy, expires_ms=token.expires_at_ms, now_ms=now_ms
+            "tokens",
+            subject,
+            remedy,
+            expires_ms=token.expires_at_ms,
+            now_ms=now_ms,
+            zone=config.console.zone,
         )
         yield replace(check, department=department)
     if len(expiring) > TOKENS_MAX:
@@ -347,7 +387,7 @@ def _check_tokens(config: Config, now_ms: int) -> Iterator[HealthCheck]:
             "%(who)s has %(count)s; the first expires on %(day)s",
             who=department,
             count=len(tokens),
-            day=format_date(tokens[0].expires_at_ms),
+            day=format_date(tokens[0].expires_at_ms, config.console.zone),
         )
         yield HealthCheck("tokens", "ok", text, department=department)
 
@@ -384,7 +424,9 @@ def check_backup(config: Config, now_ms: int) -> HealthCheck:
     )
     if last_backup_ms is None:
         return HealthCheck("backup", "warning", LocalizedText("none has been made yet"), remedy)
-    text = LocalizedText("the last one was made on %(day)s", day=format_date(last_backup_ms))
+    text = LocalizedText(
+        "the last one was made on %(day)s", day=format_date(last_backup_ms, config.console.zone)
+    )
     if now_ms - last_backup_ms >= BACKUP_STALE_MS:
         return HealthCheck("backup", "warning", text, remedy)
     with suppress(FileNotFoundError):
@@ -657,13 +699,15 @@ def check_directories(config: Config) -> None:
 def _check_disks(config: Config, now_ms: int) -> HealthCheck:
     check_directories(config)
     samples = _load_samples(config)
-    checks = [_check_disk(disk, samples, now_ms) for disk in list_disks(config)]
+    checks = [
+        _check_disk(disk, samples, now_ms, config.console.zone) for disk in list_disks(config)
+    ]
     worst = max(checks, key=lambda check: STATES.index(check.state))
     return replace(worst, text=join_localized([check.text for check in checks]))
 
 
 def _check_disk(
-    disk: Disk, samples: Iterable[tuple[int, Mapping[str, int]]], now_ms: int
+    disk: Disk, samples: Iterable[tuple[int, Mapping[str, int]]], now_ms: int, zone: tzinfo
 ) -> HealthCheck:
     text = LocalizedText(
         "%(free)s of %(size)s free at %(directory)s",
@@ -674,7 +718,7 @@ def _check_disk(
     full_at_ms = forecast_full_ms(disk, samples, now_ms=now_ms)
     if full_at_ms:
         text = LocalizedText(
-            "%(free)s, enough until about %(day)s", free=text, day=format_date(full_at_ms)
+            "%(free)s, enough until about %(day)s", free=text, day=format_date(full_at_ms, zone)
         )
     remaining_ms = full_at_ms - now_ms if full_at_ms else FULL_SOON_MS
     is_failed = disk.free_bytes < FREE_BYTES_MIN or remaining_ms < FULL_SOON_MS // 10

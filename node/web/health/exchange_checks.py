@@ -11,7 +11,7 @@ from node.errors import LocalizedText
 from node.gateway.exchange.consumer.balancer import Ejection
 from node.replication.runtime.metrics import Metrics
 from node.system.periodic import run_periodically
-from node.web.health.checks import HealthCheck, format_names
+from node.web.health.checks import HealthCheck, format_names, to_plain_words
 
 SAMPLE_INTERVAL_S = 5.0
 SAMPLES_MAX = 12
@@ -86,7 +86,9 @@ def check_ejections(
     """Return a warning that names each ejected node with its error, or no check."""
     names = []
     for node_id, provider, dataset, code in ejections:
-        name: str = LocalizedText("%(who)s (%(code)s)", who=describe_node(node_id), code=code)
+        name: str = LocalizedText(
+            "%(who)s (%(code)s)", who=describe_node(node_id), code=to_plain_words(code)
+        )
         if dataset is not None:
             qualified_name = f"{provider}/{dataset}"
             name = LocalizedText("%(node)s for %(dataset)s", node=name, dataset=qualified_name)

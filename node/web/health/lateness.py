@@ -121,7 +121,7 @@ class LatenessMonitor:
 
     async def poll(self) -> float | None:
         """Update `latest`. Returns the seconds until the next poll if that is due early."""
-        if self._node.certificate is None:
+        if self._node.certificate is None or not self._node.has_caught_up:
             return 1.0
         counting = await in_thread(self._list_counting_departments)
         self.latest = await in_thread(self._measure, counting)

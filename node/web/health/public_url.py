@@ -5,6 +5,7 @@ their own public address.
 """
 
 from dataclasses import replace
+from datetime import tzinfo
 
 import httpx2
 
@@ -30,10 +31,12 @@ _REMEDY = LocalizedText(
 )
 
 
-def check_served_certificate(name: str, url: str, *, expires_ms: int, now_ms: int) -> HealthCheck:
+def check_served_certificate(
+    name: str, url: str, *, expires_ms: int, now_ms: int, zone: tzinfo
+) -> HealthCheck:
     """Check the expiry of the certificate that a URL serves. Times are Unix milliseconds."""
     subject = LocalizedText("the certificate of %(url)s", url=url)
-    return check_expiry(name, subject, _REMEDY, expires_ms=expires_ms, now_ms=now_ms)
+    return check_expiry(name, subject, _REMEDY, expires_ms=expires_ms, now_ms=now_ms, zone=zone)
 
 
 class PublicUrlMonitor:
@@ -43,6 +46,7 @@ class PublicUrlMonitor:
         self._node = node
         self._health = health
         self._outgoing = outgoing
+        self._checks: dict[str, HealthCheck | None] = {}
 
     async def run(self) -> None:
         """Call `poll` periodically until cancelled."""
@@ -55,21 +59,27 @@ class PublicUrlMonitor:
         ] = {}  # by URL; one that a hosted department shares is the host's
         for config in (self._node.config, *self._health.list_hosted_configs()):
             departments.setdefault(config.console.base_url, config.node.department)
-        checks = []
-        for url, department in departments.items():
-            if url.startswith("https://") and (check := await self._check(url)):
-                checks.append(replace(check, department=department))
-        self._health.public_url_checks = checks
+        self._checks = {
+            url: await self._check(url) for url in departments if url.startswith("https://")
+        }
+        self._health.public_url_checks = [
+            replace(check, department=departments[url])
+            for url, check in self._checks.items()
+            if check is not None
+        ]
 
     async def _check(self, url: str) -> HealthCheck | None:
         try:
             response = await run_in_daemon_thread(probe, self._outgoing, f"{url}/healthz")
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
             if diagnose(error) is not ConnectionFault.EXPIRED:
-                return None
+                return self._checks.get(url)  # the last known result
             text = LocalizedText("the certificate of %(url)s has expired", url=url)
             return HealthCheck("public-url", "warning", text, _REMEDY)
-        expires_ms, now_ms = response.certificate_expires_ms, self._node.clock.now_ms()
+        expires_ms, node = response.certificate_expires_ms, self._node
         if expires_ms is None or expires_ms == self._health.local_stats.certificate_ms:
             return None  # the node's own certificate has a check of its own
-        return check_served_certificate("public-url", url, expires_ms=expires_ms, now_ms=now_ms)
+        now_ms, zone = node.clock.now_ms(), node.config.console.zone
+        return check_served_certificate(
+            "public-url", url, expires_ms=expires_ms, now_ms=now_ms, zone=zone
+        )

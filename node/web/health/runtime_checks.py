@@ -53,12 +53,12 @@ from node.web.health.checks import (
     read_local_stats,
     run_local_checks,
     sample_free_space,
+    to_plain_words,
 )
 from node.web.health.exchange_checks import SourceLoadMonitor, check_ejections
 from node.web.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
 from node.web.health.lateness import LatenessMonitor, ServedDepartment
 from node.web.health.missing_consents import check_missing_consents
-from node.web.health.notices import NoticeTracker
 from node.web.health.siblings import SiblingComparison
 from node.web.health.voters import (
     VOTER_FAULTS,
@@ -69,6 +69,7 @@ from node.web.health.voters import (
     find_voter_fault,
     is_overdue,
 )
+from node.web.health.warning_tracker import WarningTracker
 
 HEALTH_METHOD = "health"
 """The RPC method. It returns a `HealthResponse` as JSON."""
@@ -151,7 +152,7 @@ class Health:
         inventory_checks: The latest results of `node.admin.server.inventory`.
         public_url_checks: The latest results of `node.web.health.public_url`.
         list_hosted_configs: Returns the current configurations of the hosted departments.
-        notices: Selects the warnings that are logged and sent by email.
+        warning_tracker: Selects the warnings that are logged and sent by email.
         refreshers: They update cached results for `doctor`, which gets the old ones on a timeout.
     """
 
@@ -163,9 +164,10 @@ class Health:
         self.inventory_checks: Sequence[HealthCheck] = ()
         self.public_url_checks: Sequence[HealthCheck] = ()
         self.list_hosted_configs: Callable[[], list[Config]] = list
-        self.notices = NoticeTracker()
+        self.warning_tracker = WarningTracker()
         self.local_stats = LocalStats(None, {}, None, ())
         self.lateness = LatenessMonitor(node)
+        self.refreshers.append(self.lateness.poll)
         self.source_load = SourceLoadMonitor(node.metrics)
         self._consent_fetchers: list[ConsentFetcher] = []
         self._balancers: list[LoadBalancer] = []
@@ -225,7 +227,7 @@ class Health:
         config = self._node.config
         now_ms = self._node.clock.now_ms()
         await self._refresh_local_checks()
-        self.notices.log(self.checks, now_ms=now_ms)
+        self.warning_tracker.log(self.checks, now_ms=now_ms)
         self.local_stats = await in_thread(read_local_stats, config)
         self._installed = await in_thread(_installed_version)
         try:
@@ -512,7 +514,7 @@ class Health:
                 "%(summary)s; this node is behind and cannot apply the blocks that it receives: "
                 "%(why)s",
                 summary=text,
-                why=sync_error,
+                why=to_plain_words(sync_error),
             )
             return HealthCheck("version", "warning", text, remedy)
         newest = max(

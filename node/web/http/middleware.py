@@ -252,7 +252,7 @@ class RequestMiddleware:
             headers.append((b"concordat-checkpoint", value.encode()))
         token: Token | None = scope.get("state", {}).get("token")
         if token is not None and token.expires_soon(node.clock.now_ms()):
-            expiry = format_rfc3339(token.expires_at_ms)
+            expiry = format_rfc3339(token.expires_at_ms, zone=node.config.console.zone)
             headers.append((EXPIRY_HEADER.lower().encode(), expiry.encode()))
         return headers
 

@@ -21,6 +21,7 @@ from node.privacy.usage_index import indexer
 from node.replication.storage.scope_schedule import Scope
 from node.web.handlers import my_data
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_checks import check_action
 from node.web.http.availability import check_in_service
 
 OTHERS = ("tax-office", "trade")
@@ -84,6 +85,9 @@ def test_pages_show_a_rename_and_what_a_retirement_ends(
         await enable_portal(pair)
         await exchange_for_case(pair, ADA, case="A-17")
         await pass_proposal(pair, RenameDepartment("registry", "Civil Office"))
+        for title in (" ", "Trade\nOffice", "Civil Office"):
+            with pytest.raises(Problem, match="title"):
+                await check_action(pair.provider, RenameDepartment("trade", title))
         retirement = RetireDepartment("registry", abandon_evidence=True)
         await _submit(pair.consumer, "consortium.propose", Propose(retirement, "expelled"), None)
         async with console_session(pair.consumer, "steward") as visit:
@@ -99,6 +103,8 @@ def test_pages_show_a_rename_and_what_a_retirement_ends(
             assert dataset_url not in (await visit("/console/catalogue")).text
             page = (await visit(dataset_url)).text
             assert "left the consortium permanently" in page and 'name="basis"' not in page
+            page = (await visit(f"/console/requests/{pair.grant_id.hex()}")).text
+            assert "cannot be used or renewed" in page
 
         assert await pair.refused({"id_number": ADA}) == "department-retired"
         page = await read_my_data(Browsers(pair, monkeypatch))  # it never published an index

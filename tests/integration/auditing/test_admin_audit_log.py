@@ -1,6 +1,7 @@
 """The admin audit log: local administrative changes are recorded on the ledger by name."""
 
 import asyncio
+import json
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,12 @@ def test_token_source_and_backup_changes_are_logged_once(tmp_path: Path) -> None
         tokens.add(name="curious", role="auditor", expires_at_ms=2**50)
         (config.path(config.node.spool) / BACKUP_FILE).write_text("1")
         assert await flush_events(harness, log) == ["new backup", "new token curious (auditor)"]
+        tokens.rotate("curious", expires_at_ms=2**50, overlap_ms=60_000)
+        assert await flush_events(harness, log) == ["changed token curious (auditor)"]
+        entries = json.loads(tokens.path.read_text())
+        hidden = entries[-1] | {"name": "hidden", "sha256": "0" * 64, "is_replaced": True}
+        tokens.path.write_text(json.dumps([*entries, hidden]))
+        assert await flush_events(harness, log) == ["new token hidden (auditor)"]
         tokens.revoke("curious")
         assert await flush_events(harness, log) == ["removed token curious (auditor)"]
 

@@ -62,7 +62,8 @@ def test_reminder_ends_once_there_is_nothing_to_renew(tmp_path: Path) -> None:
         used, unused = await create_short_grants(pair)
         assert await list_after(pair, 0) == {used, unused}
         assert await list_after(pair, 100) == {used}
-        await create_grant(pair, fields=("born",))  # covers less
+        await create_grant(pair, fields=("born",))  # these two cover less
+        await create_grant(pair, modes=("lookup",))
         assert await list_after(pair, 100) == {used}
         successor = await create_grant(pair)
         assert await list_after(pair, 0) == await list_after(pair, 100) == set()

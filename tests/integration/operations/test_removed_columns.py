@@ -161,6 +161,9 @@ def test_adding_the_file_again_removes_the_field_but_not_its_history(
         assert old.hex()[:16] in await registry.add(file, *SUBJECT, status=3)
         assert "--delimiter" in await registry.add(file, "--delimiter=;", status=3)
         await registry.revoke(old)
+        file.write_text(f"id_number,telefax,区域\n{ADA},x1,Hill\n", encoding="utf-8")
+        assert "may have been renamed" in await registry.add(file, *SUBJECT, status=3)
+        registry.write_permits(has_fax=False)
         assert f"传真 ({FAX})" in await registry.add(file, *SUBJECT)
         description = await Caller(registry.pair.provider, "steward").get(
             "/v1/datasets/registry/permits/description"
@@ -181,7 +184,7 @@ def test_adding_the_file_again_removes_the_field_but_not_its_history(
         async with console_session(pair.provider, "dpo") as visit:
             form = {"identifiers": ADA, "reason": "Letter 17", "copy": "person", "download": "csv"}
             report = (await visit("/console/data-protection", **form)).text
-            assert "传真" in report and "You, through My data" in report
+            assert "传真" in report and ", for My data" in report
         async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
             log = (await browser.get("/my-data")).text
             [link] = re.findall('href="(/my-data/access-log/[^"]+)"', log)

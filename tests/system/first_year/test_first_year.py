@@ -19,6 +19,7 @@ from support import id_tokens
 from support.cluster import build_command
 from support.in_process_cluster import get_recovery_key
 
+from cli.output import ExitCode
 from contracts.calendars import DAY_MS
 from system.first_year.city import SUCCESSOR, City
 
@@ -168,7 +169,12 @@ def read_first_period(city: City) -> Any:
     """Return the page of Ada's access log with the first day."""
     periods = ok(city.post_as_person(ADA, "access-log"))["periods"]
     first = min(each["number"] for each in periods)
-    return ok(city.post_as_person(ADA, "access-log", period=first))
+
+    def read() -> Any:
+        log = ok(city.post_as_person(ADA, "access-log", period=first))
+        return None if any(each["missing"] for each in log["providers"]) else log
+
+    return wait_for(read, "the nodes, which renew the portal's grants in real time")
 
 
 def assert_resident_proves(city: City, exchange_id: str) -> None:
@@ -185,7 +191,9 @@ def assert_resident_proves(city: City, exchange_id: str) -> None:
     (city.folder / "proof.json").write_text(log["proof"])
     check = build_command("concordat", "audit", "check", "proof.json", "--genesis=genesis.json")
     # The voters have changed since the genesis, so the command names a file to download.
-    [path] = re.findall(r"/verify/voters\.json\S*", city.run(check, exit_codes=range(5)))
+    [path] = re.findall(
+        r"/verify/voters\.json\S*", city.run(check, exit_codes=[ExitCode.UNCONFIRMED])
+    )
     (city.folder / "voters.json").write_bytes(city.get(PORTAL, "portal", path).content)
     output = city.run([*check, "--voters=voters.json", "--format=json"])
     checked, _ = json.JSONDecoder().raw_decode(output)

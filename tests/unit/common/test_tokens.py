@@ -9,7 +9,7 @@ from common.tokens import EXPIRY_HEADER, warn_about_expiry
 @pytest.mark.parametrize(
     ("headers", "warnings"),
     [
-        ({EXPIRY_HEADER: "2031-02-03T04:05:06Z"}, 1),
+        ({EXPIRY_HEADER: "2031-02-03T04:05:06+08:00"}, 1),
         ({EXPIRY_HEADER: "\x1b[2J soon"}, 0),
         ({}, 0),
     ],
@@ -22,4 +22,4 @@ def test_expiry_is_reported_once(
         warn_about_expiry(httpx2.Response(200, headers=headers, request=request))
     out, err = capsys.readouterr()
     assert out == "" and len(err.splitlines()) == warnings
-    assert err.count("housing.example expires on 2031-02-03 04:05:06 UTC") == warnings
+    assert err.count("housing.example expires on 2031-02-03 04:05:06 UTC+08:00") == warnings

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from support.factories import sign_in_issuer
 
-from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, DatasetWithdraw, get_dataset
 from contracts.consents import get_consent_grant
 from contracts.consortium import find_id_token_refusal, get_member, list_serving_nodes
 from contracts.dataset_lifecycle import is_offered
@@ -28,6 +28,7 @@ from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import hash_key, list_item_key, state_key
 from node.privacy.access_logs.access_log import DESCRIPTION
+from node.privacy.oidc.id_token import SignInRefused, check_portal_node
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
@@ -197,3 +198,25 @@ def test_only_a_current_member_can_be_renamed(city: Merger) -> None:
     city.pass_proposal(RetireDepartment(THIRD_PARTY))
     proposals = [city.proposal(RenameDepartment(name, "Parks")) for name in (THIRD_PARTY, "parks")]
     assert city.codes(*proposals) == ["department-retired", "unknown-department"]
+
+
+def test_access_log_cannot_be_withdrawn(city: Merger) -> None:
+    """No vote could undo that, and the successor holds a key that may withdraw datasets."""
+    withdrawal = city.sign(PROVIDER, "dataset.withdraw", DatasetWithdraw(ACCESS_LOG_DATASET, "no"))
+    assert city.codes(withdrawal) == ["invalid-dataset"]
+
+
+def test_legal_hold_on_visits_to_my_data_is_retained_evidence(city: Merger) -> None:
+    city.accept(city.receipts(grant_id=city.portal_grant_id))
+    assert city.find_evidence(PORTAL) is None
+    hold = GrantDecision(city.portal_grant_id, "a lawsuit")
+    city.accept(city.sign(PORTAL, "retention.hold", hold))
+    assert city.find_evidence(PORTAL) == RetainedEvidence(0, has_legal_hold=True)
+
+
+def test_suspended_portal_cannot_present_id_tokens(city: Merger) -> None:
+    [node_id] = list_serving_nodes(city.state, PORTAL)
+    check_portal_node(city.state, node_id, PORTAL)
+    city.pass_proposal(SuspendDepartment(PORTAL))
+    with pytest.raises(SignInRefused):
+        check_portal_node(city.state, node_id, PORTAL)

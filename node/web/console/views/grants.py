@@ -9,6 +9,7 @@ from contracts.consortium import get_active_departments
 from contracts.grants import (
     Grant,
     find_grant_usability_refusal,
+    find_retirement_refusal,
     get_grant,
     has_ended,
     serves_my_data,
@@ -61,7 +62,10 @@ def get_grant_status(view: LedgerView, grant: Grant, now_ms: int) -> str:
     if grant.status in ("revoked", "refused", "withdrawn"):
         return grant.status
     if has_ended(view, grant, time_ms=now_ms):
-        return "expired" if now_ms >= grant.request.valid_until_ms else "ended"
+        has_expired = now_ms >= grant.request.valid_until_ms
+        return (
+            "expired" if has_expired and find_retirement_refusal(view, grant) is None else "ended"
+        )
     if grant.status != "approved":
         return grant.status
     return (

@@ -15,7 +15,7 @@ from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import find_last_message
 from node.web.console.views.grants import STATUSES, get_grant_status
 from node.web.console.views.renewals import (
-    EXPIRING_MS,
+    GRANT_WARNING_MS,
     format_renewal_command,
     list_grants_to_renew,
 )
@@ -43,16 +43,17 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
     with open_snapshot(ctx.department) as view:
         to_renew = list_grants_to_renew(view, ctx.open_grants, own_department, now_ms=now_ms)
         expired = [grant for grant in to_renew if grant.request.valid_until_ms <= now_ms]
+        commands = {grant.grant_id: format_renewal_command(grant) for grant in to_renew}
         expiring = to_renew[len(expired) :]
         for grant in ctx.open_grants.for_department(
-            view, own_department, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS
+            view, own_department, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS
         ):
             awaited = get_next_action(view, grant, time_ms=now_ms)
             if awaited is not None and own_department in awaited.departments:
                 incoming.append((grant, awaited))
             elif awaited is not None and grant.consumer == own_department:
                 outgoing.append((grant, awaited))
-            if _is_expiring(view, grant, now_ms) and grant not in expiring:
+            if _is_expiring(view, grant, now_ms) and grant.grant_id not in commands:
                 expiring.append(grant)
         incoming.sort(key=_by_deadline)
         outgoing.sort(key=_by_deadline)
@@ -71,7 +72,7 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             outgoing=[_build_item(view, *item) for item in outgoing[:SHOWN_MAX]],
             expired=expired[::-1][:SHOWN_MAX],
             expiring=expiring[:SHOWN_MAX],
-            renewal_commands={grant.grant_id: format_renewal_command(grant) for grant in to_renew},
+            renewal_commands=commands,
             warnings=[check for check in checks if check.state != "ok"],
             alarms=ALARMS,
             changes=changes,
@@ -91,7 +92,7 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
 
 
 def _is_expiring(view: LedgerView, grant: Grant, now_ms: int) -> bool:
-    ends_soon = grant.request.valid_until_ms < now_ms + EXPIRING_MS
+    ends_soon = grant.request.valid_until_ms < now_ms + GRANT_WARNING_MS
     return ends_soon and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
 
 

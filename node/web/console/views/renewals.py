@@ -6,12 +6,13 @@ from functools import cache
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.consortium import check_department_active
+from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.state import receipts_list
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import GrantCache
 
-EXPIRING_MS = 30 * DAY_MS
+GRANT_WARNING_MS = 30 * DAY_MS
 """A grant is listed as expiring this long before its end."""
 
 IN_USE_MS = 100 * DAY_MS
@@ -28,18 +29,21 @@ def list_grants_to_renew(
 
     Omits those that cannot be renewed, and those that a later grant has replaced.
     """
-    ending = grants.ending(view, consumer, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS)
+    ending = grants.ending(view, consumer, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS)
 
     @cache
-    def list_approved(provider: str) -> list[Grant]:
-        return list(grants.between(view, consumer, provider, now_ms=now_ms))
+    def list_approved(provider: str, dataset: str) -> list[Grant]:
+        approved = grants.between(view, consumer, provider, now_ms=now_ms)
+        return [each for each in approved if each.request.dataset == dataset]
 
     due = [
         grant
         for grant in ending
         if _is_renewable(view, grant)
         and (now_ms < grant.request.valid_until_ms or _was_in_use(view, grant))
-        and not _is_replaced(view, grant, list_approved(grant.request.provider), now_ms)
+        and not _is_replaced(
+            view, grant, list_approved(grant.request.provider, grant.request.dataset), now_ms
+        )
     ]
     return sorted(due, key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
 
@@ -57,7 +61,7 @@ def _is_renewable(view: LedgerView, grant: Grant) -> bool:
     return (
         grant.emergency is None
         and dataset is not None
-        and dataset.status == "offered"
+        and is_offered(view, dataset)
         and not dataset.is_access_log  # the nodes renew those grants
         and check_department_active(view, provider) is None
         and check_department_active(view, grant.consumer) is None
@@ -72,13 +76,15 @@ def _was_in_use(view: LedgerView, grant: Grant) -> bool:
 
 
 def _is_replaced(view: LedgerView, grant: Grant, others: list[Grant], now_ms: int) -> bool:
-    """Return True if another grant lets the same applications read the same fields afterwards."""
+    """Return True if another grant lets the same applications read the same data afterwards."""
     terms = grant.request
     end_ms = max(terms.valid_until_ms, now_ms)
     return any(
-        (other.request.dataset, other.request.purpose) == (terms.dataset, terms.purpose)
+        other.request.purpose == terms.purpose
         and other.emergency is None
         and set(terms.fields) <= set(other.request.fields)
+        and set(terms.modes) <= set(other.request.modes)
+        and set(other.request.row_filter) <= set(terms.row_filter)
         and set(terms.applications) <= set(other.request.applications)
         and find_grant_usability_refusal(view, other, time_ms=end_ms) is None
         for other in others

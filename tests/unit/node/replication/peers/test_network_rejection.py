@@ -8,13 +8,14 @@ from contextlib import suppress
 import pytest
 
 from consensus.messages import PROTOCOL_VERSION
-from node.replication.peers import Peer, PeerUnavailable
+from node.replication.peers import Peer, PeerUnavailable, outbound
 from node.replication.peers.frames import (
     FRAME_BYTES_MAX,
     GOODBYE,
     HELLO,
     FrameType,
     Goodbye,
+    PeerLimits,
     encode_format_frame,
     encode_frame,
     read_frame,
@@ -257,6 +258,26 @@ async def test_dialer_reports_invalid_handshake_response(answer: bytes, code: st
         await a.events.until(lambda: bool(a.events.problems))
         assert a.events.problems[0][0] == code
         assert f"127.0.0.1:{ports['b']}" in a.events.problems[0][1]
+
+
+@async_test
+async def test_peer_cannot_choose_the_words_of_a_health_warning(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ports, errors = allocate_ports("a", "b"), asyncio.Queue[Exception]()
+    monkeypatch.setattr(outbound, "explain_dial_error", errors.put_nowait)
+
+    async def rejects(
+        reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> AsyncIterator[None]:
+        await read_frame(reader)
+        writer.write(encode_format_frame(FrameType.GOODBYE, Goodbye("wrong-ledger", "run `evil`")))
+        await reader.read()
+        yield
+
+    a = make_node("a", ports, limits=PeerLimits(unreachable_after_s=0))
+    async with raw_server("b", ports["b"], ["a"], rejects), running(a):
+        assert str(await errors.get()) == "The other node belongs to another ledger"
 
 
 @async_test

@@ -17,28 +17,31 @@ SETTLE_S = 60.0
 log = structlog.get_logger("concordat")
 
 
-class NoticeTracker:
+class WarningTracker:
     """Tracks how long each current warning has lasted. Use it only on the event loop."""
 
     def __init__(self) -> None:
-        self._since_s: dict[str, float] = {}
+        self._since_s: dict[tuple[str, str], float] = {}
         self._logged_day: dict[str, int] = {}
 
     def select(self, checks: Iterable[HealthCheck]) -> list[HealthCheck]:
         """Return the checks to announce, given all checks of the node."""
         now_s = time.monotonic()
         warnings = [check for check in checks if check.state != "ok"]
-        self._since_s = {check.key: self._since_s.get(check.key, now_s) for check in warnings}
+        # Not by key: a peer that keeps changing the remedy must not keep the check from settling.
+        subjects = {(check.name, check.department) for check in warnings}
+        self._since_s = {subject: self._since_s.get(subject, now_s) for subject in subjects}
         return [
             check
             for check in warnings
-            if check.due_ms is not None or now_s - self._since_s[check.key] >= SETTLE_S
+            if check.due_ms is not None
+            or now_s - self._since_s[check.name, check.department] >= SETTLE_S
         ]
 
     def log(self, checks: Iterable[HealthCheck], *, now_ms: int) -> None:
         """Log each check to announce, once a day for as long as it lasts."""
-        today, notices = now_ms // DAY_MS, self.select(checks)
-        for check in notices:
+        today, warnings = now_ms // DAY_MS, self.select(checks)
+        for check in warnings:
             if self._logged_day.get(check.key) != today:
                 log.warning(
                     "a health check needs attention",
@@ -47,4 +50,4 @@ class NoticeTracker:
                     detail=check.text,
                     remedy=check.remedy,
                 )
-        self._logged_day = {check.key: today for check in notices}
+        self._logged_day = {check.key: today for check in warnings}
