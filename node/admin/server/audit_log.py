@@ -101,11 +101,9 @@ class AuditLog:
         if department_of_key(node.view(), signer.identity.record_key) != self._department.name:
             return  # a hosted department that has not yet authorized its host's key
         await self._log_sign_ins()
+        current = _compute_digests(self._department)  # this reloads the tokens, so it comes first
         revoked_tokens = set(self._department.tokens.removed)
-        current, revoked_names = (
-            _compute_digests(self._department),
-            set(map(_token_label, revoked_tokens)),
-        )
+        revoked_names = set(map(_token_label, revoked_tokens))
         changed = [
             name
             for name in sorted(revoked_names | current.keys() | self._logged_digests.keys())
@@ -224,8 +222,8 @@ def _compute_digests(department: DepartmentContext) -> dict[str, str]:
     config = department.config
     items: dict[str, Any] = {}
     for token in department.tokens.all(include_replaced=True):
-        entry = (token.sha256, token.expires_at_ms, token.datasets, token.application)
-        items.setdefault(_token_label(token), []).append(entry)
+        values = (token.sha256, token.expires_at_ms, token.datasets, token.application)
+        items.setdefault(_token_label(token), []).append(values)
     for name, source in config.sources.items():
         items[f"source {_escape(name)}"] = source
     items |= {f"setting {name}": getattr(config, name) for name in TABLES if name != "sources"}
