@@ -251,7 +251,7 @@ class MailSection:
     )
     operators: str = _setting(
         "",
-        "comma-separated addresses for health warnings; empty: the stewards, or else the delegates",
+        "comma-separated addresses for health warnings; empty: stewards, else delegates",
     )
     user: str = _setting("", "SMTP user name; empty: no authentication")
     password_file: str = _setting("", "private file or `env:NAME` with the SMTP password")

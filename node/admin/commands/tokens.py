@@ -103,9 +103,10 @@ def token_add(
 )
 @handle_errors
 def token_rotate(config_path: Path, name: str, days: int, overlap_hours: int) -> None:
-    """Replace the token NAME, even if it has expired, and print the new one.
+    """Replace the token NAME, and print the new one.
 
-    The new token has the same name, role, application and datasets, so all grants stay usable.
+    It may have expired already. The new token has the same name, role, application and datasets, so
+    all grants stay usable.
 
     \b
     concordat-node token rotate housing-app

@@ -23,7 +23,7 @@ PROBLEMS: dict[str, ErrorCode] = {
     ),
     "expired-token": Denied(
         "The token has expired.",
-        "Ask the node's operator for a new one. `concordat-node token rotate NAME` creates it.",
+        "Ask the node's operator for a new one. `concordat-node token rotate` creates it.",
         status=401,
     ),
     "sign-in-failed": Denied(

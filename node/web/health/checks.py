@@ -97,7 +97,8 @@ CHECK_TITLES = {
 }
 """The untranslated title of each check of a running node, for pages and emails."""
 
-_UNKNOWN_CAUSE_REMEDY = LocalizedText("Look for the cause in the log: `journalctl -u concordat`.")
+UNKNOWN_CAUSE_REMEDY = LocalizedText("Look for the cause in the log: `journalctl -u concordat`.")
+"""The remedy of a check whose error has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +122,7 @@ class HealthCheck:
 
     def __post_init__(self) -> None:
         if self.state != "ok" and not self.remedy:  # an error of unknown cause has none
-            object.__setattr__(self, "remedy", _UNKNOWN_CAUSE_REMEDY)
+            object.__setattr__(self, "remedy", UNKNOWN_CAUSE_REMEDY)
 
     @property
     def title(self) -> str:

@@ -139,9 +139,14 @@ def test_operator_manages_tokens(cluster: Cluster) -> None:
     housing.tokens["app"] = terminal.run(add).strip()
     housing.client("app").get("/v1/datasets")
     assert "benefits-app" in terminal.run(show)
+    [rotate] = page_section("Rotate a token")
+    [housing.tokens["rotated"]] = re.findall(r"cct_\S+", terminal.run(rotate))
+    for name in ("app", "rotated"):
+        housing.client(name).get("/v1/datasets")
     terminal.run(revoke)
-    with pytest.raises(CommandError, match="token"):
-        housing.client("app").get("/v1/datasets")
+    for name in ("app", "rotated"):
+        with pytest.raises(CommandError, match="token"):
+            housing.client(name).get("/v1/datasets")
 
 
 def test_operator_validates_configuration(cluster: Cluster) -> None:

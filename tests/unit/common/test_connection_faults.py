@@ -28,7 +28,7 @@ from node.outbound import mail
 from node.outbound.http import Outgoing
 from node.privacy.oidc.issuer_keys import IssuerKeys
 from node.replication.peers.dialer import KEY_MISMATCH, explain_dial_error
-from node.web.health.checks import check_issuers
+from node.web.health.checks import UNKNOWN_CAUSE_REMEDY, check_issuers
 
 WORDS = {
     "expired": "renew",
@@ -122,7 +122,7 @@ def test_advice_fits_the_cause(fault: Fault) -> None:
         advise_doctor,
         advise_command,
     ):
-        advice = advise(fault.url).lower()
+        advice = advise(fault.url).replace(UNKNOWN_CAUSE_REMEDY, "").strip().lower()
         found = [name for name, words in WORDS.items() if words and words in advice]
         assert (found if advice else ["unknown"]) == [fault.name], advise.__name__
 

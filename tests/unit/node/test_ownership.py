@@ -51,6 +51,7 @@ ARGUMENTS = {
     "maintenance": "on",
     "token add": "desk --role=app",
     "token revoke": "desk",
+    "token rotate": "desk",
     "resolve-pseudonym": "person-1",
     "recover-ledger": "--from=http://127.0.0.1:1 --token=@token",
     "backup": "NODE/node.backup",
