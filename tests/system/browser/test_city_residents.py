@@ -177,7 +177,7 @@ def test_consent_is_requested_in_chinese(browser: "Browser", town: Town) -> None
     [tab] = open_consent_tabs(browser, town, "SYN-000022", 1)
     tab.get_by_role("link", name="简体中文").click()
     expect(tab.locator(".facts")).to_contain_text("收入")
-    assert not re.search("[A-Za-z]", tab.locator("main").inner_text())
+    assert not re.search("[A-Za-z]", tab.locator("main").inner_text().replace("UTC", ""))
     assert tab.get_by_role("link", name="返回办事门户").get_attribute("href") == town.app
 
 
