@@ -19,7 +19,6 @@ from support import id_tokens
 from support.cluster import build_command
 from support.in_process_cluster import get_recovery_key
 
-from cli.output import ExitCode
 from contracts.calendars import DAY_MS
 from system.first_year.city import SUCCESSOR, City
 
@@ -190,12 +189,7 @@ def assert_resident_proves(city: City, exchange_id: str) -> None:
     assert "Registered fax" in page and NEW_TITLE in page
     (city.folder / "proof.json").write_text(log["proof"])
     check = build_command("concordat", "audit", "check", "proof.json", "--genesis=genesis.json")
-    # The voters have changed since the genesis, so the command names a file to download.
-    [path] = re.findall(
-        r"/verify/voters\.json\S*", city.run(check, exit_codes=[ExitCode.UNCONFIRMED])
-    )
-    (city.folder / "voters.json").write_bytes(city.get(PORTAL, "portal", path).content)
-    output = city.run([*check, "--voters=voters.json", "--format=json"])
+    output = city.run([*check, "--format=json"])
     checked, _ = json.JSONDecoder().raw_decode(output)
     assert checked["facts"]["is_whole"]
     assert [each["dataset"] for each in checked["facts"]["accesses"]] == ["residents"]
