@@ -52,11 +52,10 @@ def _stall_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def observe(department: DepartmentContext, check: str) -> tuple[float, str]:
-    """Return a check's delay in the metrics, and its warnings in `doctor`."""
-    await department.health.lateness.poll()
+    """Return a check's delay in the metrics, and its warnings in `doctor`, which measures anew."""
+    checks = [each for each in await check_running_node(department.config) if each.name == check]
     series = f'concordat_{check.replace("-", "_")}_delay_seconds{{department="{department.name}"}}'
     [delay_s] = re.findall(re.escape(series) + " (.+)", render_metrics(department).decode())
-    checks = [each for each in await check_running_node(department.config) if each.name == check]
     assert checks and all(each.state != "failed" for each in checks)
     return float(delay_s), " ".join(each.text for each in checks if each.state == "warning")
 

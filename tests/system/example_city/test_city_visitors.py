@@ -97,7 +97,9 @@ def open_console(url: str, token: str) -> Iterator[tuple[httpx2.Client, httpx2.R
 def find_english(page: httpx2.Response) -> set[str]:
     """Return the Latin words on a page, other than acronyms, ids, code and the language switch."""
     assert page.status_code == 200, page.url
-    text = re.sub(r"(?s)<(script|style|code|pre)\b.*?</\1>|<[^>]+>", " ", page.text)
+    # Warnings are for the operator, who needs the IDs of departments for her commands.
+    text = re.sub(r'(?s)<section[^>]* id="warnings".*?</section>', " ", page.text)
+    text = re.sub(r"(?s)<(script|style|code|pre)\b.*?</\1>|<[^>]+>", " ", text)
     words = re.findall(r"[A-Za-z0-9-]*[a-z][A-Za-z0-9-]*", html.unescape(text))
     ids = {word for word in words if re.search(r"[0-9]|^[a-f]{6,}$", word)}
     return set(words) - ids - {"Concordat", "English"}
