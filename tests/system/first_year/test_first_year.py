@@ -19,6 +19,7 @@ from support import id_tokens
 from support.cluster import build_command
 from support.in_process_cluster import get_recovery_key
 
+from cli.output import ExitCode
 from contracts.calendars import DAY_MS
 from system.first_year.city import SUCCESSOR, City
 
@@ -199,17 +200,20 @@ def assert_auditor_proves(city: City, exchange_id: str) -> None:
     auditor = city.nodes[CONSUMER]
     login = ["login", auditor.url, f"--token={auditor.tokens['auditor']}", "--genesis=genesis.json"]
     city.run(build_command("concordat", *login))
-    city.run(build_command("concordat", "audit", "sync"))
-    provider = f"{city.nodes[SUCCESSOR].url}={city.cluster[PROVIDER].tokens['auditor']}"
-    command = [
-        "audit",
-        "subject",
-        "--reason=a complaint",
-        f"--provider={provider}",
-        "--format=json",
+    command = build_command("concordat", "audit", "subject", "--reason=complaint", "--format=json")
+    providers = [
+        f"--provider={city.nodes[SUCCESSOR].url}={city.cluster[name].tokens['auditor']}"
+        for name in (PROVIDER, SUCCESSOR)
     ]
-    output = city.run(build_command("concordat", *command), typed=f"{ADA}\n")
-    audit, _ = json.JSONDecoder().raw_decode(output)
+
+    def audit_ada() -> Any:
+        city.run(build_command("concordat", "audit", "sync"))
+        exit_codes = (0, ExitCode.UNCONFIRMED)
+        output = city.run([*command, *providers], typed=f"{ADA}\n", exit_codes=exit_codes)
+        audit, _ = json.JSONDecoder().raw_decode(output)
+        return audit if audit["is_complete"] else None
+
+    audit = wait_for(audit_ada, "the recounts, which the nodes start in real time")
     assert [(row["exchange_id"], row["evidence"]) for row in audit["rows"]] == [
         (exchange_id, "proven")
     ]
@@ -231,6 +235,6 @@ def test_consortium_runs_for_400_days_on_its_notices_alone(city: City) -> None:
         *("concordat-node token", "concordat-node backup", "concordat grant"),
         *("cp NEW.crt", "cp NEW.key", "systemctl reload"),
     }
+    assert_auditor_proves(city, first_exchange)  # first, because it waits for the recounts
     assert_resident_proves(city, first_exchange)
-    assert_auditor_proves(city, first_exchange)
     wait_for(lambda: all('id="warnings"' not in city.read_inbox(x) for x in city.nodes), "health")
