@@ -189,8 +189,10 @@ def assert_resident_proves(city: City, exchange_id: str) -> None:
         page = browser.get(link).text
     assert "Registered fax" in page and NEW_TITLE in page
     (city.folder / "proof.json").write_text(log["proof"])
-    check = build_command("concordat", "audit", "check", "proof.json", "--genesis=genesis.json")
-    output = city.run([*check, "--format=json"])
+    voters = city.get(PORTAL, "app", "/verify/voters.json")  # the merger changed the voters
+    (city.folder / "voters.json").write_text(voters.text)
+    check = build_command("concordat", "audit", "check", "proof.json", "--format=json")
+    output = city.run([*check, "--genesis=genesis.json", "--voters=voters.json"])
     checked, _ = json.JSONDecoder().raw_decode(output)
     assert checked["facts"]["is_whole"]
     assert [each["dataset"] for each in checked["facts"]["accesses"]] == ["residents"]
