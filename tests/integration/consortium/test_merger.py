@@ -187,17 +187,21 @@ def withdraw_and_leave_voters(city: City, grant_id: str) -> None:
     wait_for(has_left, "the change of voters")
 
 
-def move_to_successor(city: City) -> None:
-    old, host = city.cluster[MERGED], city.cluster[SUCCESSOR]
-    backup, folder = city.cluster.folder / "transport.backup", host.folder / "hosted" / MERGED
-    instead: dict[str, Path] = {"/var/backups/concordat/transport.backup": backup}
+def stop_and_back_up(city: City) -> Path:
+    old, backup = city.cluster[MERGED], city.cluster.folder / "transport.backup"
     old.stop()
     command = page_command(
         "concordat-node backup /var/backups/concordat/transport.backup --no-ledger-copy",
-        instead,
+        {"/var/backups/concordat/transport.backup": backup},
         guide="merging-departments.md",
     )
     run([*command, f"--config={old.folder}/node.toml"])
+    return backup
+
+
+def move_to_successor(city: City, backup: Path) -> None:
+    old, host = city.cluster[MERGED], city.cluster[SUCCESSOR]
+    folder = host.folder / "hosted" / MERGED
     instead = {"transport.backup": backup, "hosted/transport": folder}
     command = page_command("concordat-node host", instead, guide="merging-departments.md")
     recovery_key = get_recovery_key(MERGED).format_for_paper()
@@ -315,7 +319,7 @@ def test_merged_department_keeps_its_access_log_until_it_is_retired(city: City) 
 
     assert_skipped_steps_are_named(city)
     withdraw_and_leave_voters(city, held_grant_id)
-    move_to_successor(city)
+    move_to_successor(city, stop_and_back_up(city))
     for heading in (
         page_section("5. Retire the old node", guide="merging-departments.md"),
         page_section("6. Suspend the department", guide="merging-departments.md"),
@@ -341,3 +345,23 @@ def test_merged_department_keeps_its_access_log_until_it_is_retired(city: City) 
     assert_retirement_is_final(city)
     cluster[PORTAL].stop()
     verify(cluster.genesis, cluster[PORTAL].folder / "data")
+
+
+def test_doctor_reports_a_stale_backup_before_the_old_server_is_erased(city: City) -> None:
+    cluster = city.cluster
+    share(cluster, MERGED, PORTAL)
+    backup = stop_and_back_up(city)
+    cluster[MERGED].start()  # which the guide forbids
+    cluster.wait_ready(cluster[MERGED])
+    cluster[PORTAL].client("app").post("/v1/exchanges", LOOKUP)
+    withdraw_and_leave_voters(city, share(cluster, PORTAL, MERGED))
+    cluster[MERGED].stop()
+
+    move_to_successor(city, backup)
+
+    def has_counted_the_loss() -> bool:
+        checks = run_checks(cluster[SUCCESSOR].folder / "node.toml")
+        [openings] = (each for each in checks if each.name == "openings")  # also while counting
+        return str(openings.text).startswith("1 of the receipts of transport cannot be opened")
+
+    wait_for(has_counted_the_loss, "the number of lost openings")
