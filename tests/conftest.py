@@ -6,12 +6,15 @@ import sys
 import threading
 import uuid
 from collections.abc import Generator
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
+
+from node.replication.storage.fsync_monitor import FsyncMonitor
 
 PROJECT = Path(__file__).resolve().parent.parent
 
@@ -161,6 +164,19 @@ def _isolate_audit_state(
 def _isolate_contexts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Start each test logged out."""
     monkeypatch.setenv("CONCORDAT_CONFIG_DIR", f"{_CONFIG_DIRECTORY.name}/{uuid.uuid4().hex}")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _ignore_slow_disk() -> Generator[None]:
+    """Make every fsync of a node in this process appear instantaneous.
+
+    Other tests can stall the machine's disk. A node would then warn, get no more requests and give
+    up its leadership. The fault tests check that behaviour, with nodes in their own processes.
+    """
+    monitor = partial(FsyncMonitor, clock=lambda: 0.0)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("node.replication.runtime.node.FsyncMonitor", monitor)
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

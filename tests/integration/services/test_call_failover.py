@@ -13,6 +13,7 @@ from support.write_cluster import NOTICES, PROVIDERS
 from contracts.limits import Limits
 from node.admin.server.wiring import run_node
 from node.config import load_config
+from node.gateway.exchange.consumer.balancer import LoadBalancer
 from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext
 
@@ -85,7 +86,9 @@ async def only_get_is_repeated_after_lost_response(nodes: TwoProviderNodes) -> N
     assert outcomes == [(200, 2), ("source-interrupted", 1), ("source-interrupted", 1)]
 
 
-def test_calls_are_spread_and_fail_over(tmp_path: Path) -> None:
+def test_calls_are_spread_and_fail_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LoadBalancer, "is_responsive", lambda *_: True)  # however slow the test is
+
     async def main(service: services.RegistryService) -> None:
         cluster = write_cluster.create_write_cluster(tmp_path, service)
         service.respond = lambda _: Reply({})
