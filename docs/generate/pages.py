@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import click
-import mkdocs.config
+import yaml
 from concordat_client.errors import CODES as CLIENT_CODES
 from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute, iter_route_contexts
@@ -281,7 +281,7 @@ def decisions_table() -> str:
 
 def guides_by_role() -> str:
     """Return a list of how-to guides for each role, as in the site's navigation."""
-    navigation = mkdocs.config.load_config(str(ROOT / "mkdocs.yml"))["nav"]
+    navigation = yaml.load((ROOT / "mkdocs.yml").read_bytes(), yaml.BaseLoader)["nav"]  # noqa: S506
     [entries] = [section["How-to guides"] for section in navigation if "How-to guides" in section]
     lines = []
     for entry in entries:
