@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from ledger.signatures import Signer, verify
+from ledger.signatures import Signer, is_valid_signature
 from node.replication.replica.ports import Batch, Watermark
 from node.replication.storage.leveldb import LedgerStore
 
@@ -83,7 +83,9 @@ def measure_primitives(directory: Path) -> Primitives:
 
     try:
         return Primitives(
-            check_us=_median_us(lambda: verify(signer.public_key, message, signature), 2_000),
+            check_us=_median_us(
+                lambda: is_valid_signature(signer.public_key, message, signature), 2_000
+            ),
             sign_us=_median_us(lambda: signer.sign(message), 2_000),
             hash_us=_median_us(lambda: sha256(message[:300]).digest(), 2_000),
             sync_us=_median_us(write, 200),

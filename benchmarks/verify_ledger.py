@@ -42,7 +42,7 @@ from support.lines import summarize  # noqa: E402
 from audit.sources.spill_store import LevelDbScratchStore  # noqa: E402
 from audit.verify.replay import Replay  # noqa: E402
 from audit.verify.segment_reader import _read_segments  # noqa: E402
-from audit.verify.segments import Leaf, parse_verified_leaves, verify_segment  # noqa: E402
+from audit.verify.segments import Leaf, audit_segment, parse_verified_leaves  # noqa: E402
 from audit.verify.verifier import Level, Verifier  # noqa: E402
 from audit.verify.workers import LocalWorkerPool  # noqa: E402
 from contracts import exchanges, state_machine  # noqa: E402
@@ -54,7 +54,7 @@ from ledger.blocks import BlockHeader, parse_any_leaf  # noqa: E402
 from ledger.checkpoints import Certificate, Checkpoint  # noqa: E402
 from ledger.codec import encode  # noqa: E402
 from ledger.records import Record, parse_leaf  # noqa: E402
-from ledger.signatures import verify  # noqa: E402
+from ledger.signatures import is_valid_signature  # noqa: E402
 from ledger.state_tree import StateTree  # noqa: E402
 from ledger.types import Height  # noqa: E402
 
@@ -281,7 +281,7 @@ def time_signatures(disk: Disk, processes: int) -> tuple[float, float]:
     def run(share: list[tuple[bytes, bytes, bytes]]) -> None:
         barrier.wait()
         began, started = time.process_time(), time.monotonic()
-        assert all(verify(*job) for job in share)
+        assert all(is_valid_signature(*job) for job in share)
         results.put((time.process_time() - began, time.monotonic() - started))
 
     workers = [context.Process(target=run, args=(share,)) for share in shares]
@@ -331,7 +331,7 @@ def time_phases(disk: Disk) -> dict[str, float]:
     StateTree.update = timed("state tree", StateTree.update)
     segments = _read_segments(disk, 0, None, signatures=False, attachments=True)
     read = timed("reading leaves and what is attached", partial(next, segments, None))
-    check = timed("canonical bytes, hashes, attachments", verify_segment)
+    check = timed("canonical bytes, hashes, attachments", audit_segment)
     decode = timed("decoding again", lambda *args: list(parse_verified_leaves(*args)))
     execute = timed("execution", replay.execute_candidates)
     block: list[Leaf] = []

@@ -302,7 +302,7 @@ class Raft:
 
     def step(self, sender: NodeId, message: m.AnyMessage) -> None:
         """Process a message from `sender`, an authenticated member."""
-        if not self._check_term(sender, message):
+        if not self._process_term(sender, message):
             return
         match message:
             case m.PreVoteRequest():
@@ -375,7 +375,7 @@ class Raft:
         self._outbox.written()
         if self._role is Role.CANDIDATE and self._is_own_vote_durable():
             self._votes.record(self._node_id, granted=True)
-            self._check_election_result()
+            self._tally_votes()
         elif self._leading is not None:
             self._leading.advance_commit()
 
@@ -504,7 +504,7 @@ class Raft:
 
     # Terms and roles.
 
-    def _check_term(self, sender: NodeId, message: m.AnyMessage) -> bool:
+    def _process_term(self, sender: NodeId, message: m.AnyMessage) -> bool:
         """Compare terms (Raft §5.1). Returns True if the message should be processed further.
 
         A non-voting member can neither raise the term nor claim leadership.
@@ -686,7 +686,7 @@ class Raft:
     def _count_pre_vote(self, sender: NodeId, reply: m.PreVoteReply) -> None:
         """Count a PreVote response. A grant without the voter's valid signature is a rejection."""
         term = self._term + 1
-        granted = reply.granted and self._proposals.check_term(
+        granted = reply.granted and self._proposals.is_valid_term_consent(
             voter=sender, term=term, signature=reply.consent
         )
         if self._leading is not None:
@@ -703,9 +703,9 @@ class Raft:
         if self._role is not Role.CANDIDATE:
             return
         self._votes.record(sender, granted=reply.granted)
-        self._check_election_result()
+        self._tally_votes()
 
-    def _check_election_result(self) -> None:
+    def _tally_votes(self) -> None:
         if self._votes.won(self._configuration) and self._is_own_vote_durable():
             self._become_leader()
         elif self._votes.lost(self._configuration):

@@ -109,7 +109,7 @@ def valid_consents(
     return tuple(
         (voter, signature)
         for voter, signature in sorted(dict(consents).items())
-        if proposals.check_term(voter=voter, term=term, signature=signature)
+        if proposals.is_valid_term_consent(voter=voter, term=term, signature=signature)
     )
 
 
@@ -125,7 +125,7 @@ def has_majority_consent(
     for voters in (configuration.voters, configuration.incoming):
         signers = [voter for voter in voters if voter in signatures]
         if is_majority(voters, signers) and all(
-            proposals.check_term(voter=voter, term=term, signature=signatures[voter])
+            proposals.is_valid_term_consent(voter=voter, term=term, signature=signatures[voter])
             for voter in signers
         ):
             return True

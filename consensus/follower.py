@@ -129,7 +129,7 @@ def _extend(
     """
     entries = append.entries[offset:]
     first = entries[0].index
-    validated = _validate(log, proposals, sender, append, entries)
+    validated = _evaluate_entries(log, proposals, sender, append, entries)
     if validated is None:
         return AppendOutcome(AppendStatus.IGNORED)
     logged, evidence = validated.logged, validated.evidence
@@ -154,7 +154,7 @@ def _extend(
     return AppendOutcome(AppendStatus.MATCHED, log.last, tuple(evidence))
 
 
-def _validate(
+def _evaluate_entries(
     log: Log, proposals: ProposalHooks, sender: NodeId, append: Append, entries: Sequence[LogEntry]
 ) -> _Validated | None:
     """Validate entries that are not in this log, each against its predecessor.
@@ -170,7 +170,7 @@ def _validate(
         if has_wrong_proposer or not _can_follow(entry, index=index, term=term, append=append):
             return None
         index, term = entry.index, entry.term
-        verdict = proposals.check(entry, previous_hash)
+        verdict = proposals.evaluate(entry, previous_hash)
         if verdict is EntryVerdict.FORGED:
             break
         logged = HashedEntry(entry, proposals.entry_hash(entry, previous_hash))

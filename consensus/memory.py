@@ -59,7 +59,7 @@ class UnsignedProposals:
         position = entry.term.to_bytes(8, "big") + entry.index.to_bytes(8, "big")
         return sha256(previous_hash + position + entry.data).digest()
 
-    def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
+    def evaluate(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
         """Accept every entry."""
         return EntryVerdict.ACCEPT
 
@@ -67,7 +67,7 @@ class UnsignedProposals:
         """Return an empty signature."""
         return b""
 
-    def check_term(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
+    def is_valid_term_consent(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
         """Accept every consent."""
         return True
 

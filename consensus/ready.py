@@ -44,7 +44,7 @@ class ProposalHooks(Protocol):
     def entry_hash(self, entry: LogEntry, previous_hash: bytes) -> bytes:
         """Return the entry's hash, 32 bytes, which also covers `previous_hash`."""
 
-    def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
+    def evaluate(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
         """Validate an entry.
 
         Returns:
@@ -57,7 +57,7 @@ class ProposalHooks(Protocol):
     def sign_term(self, term: int) -> bytes:
         """Return this node's signed consent that `term` may begin."""
 
-    def check_term(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
+    def is_valid_term_consent(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
         """Return True if `signature` is the voter's valid consent to `term`."""
 
     def mac(self, *, term: int, index: int) -> bytes:

@@ -126,7 +126,7 @@ def find_query_refusal(terms: GrantRequest, query: Query) -> Refusal | None:
     return find_mode_refusal(terms, classify_query(query))
 
 
-def check_requested_modes(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
+def find_requested_modes_refusal(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
     """Return a refusal if a grant version's modes are malformed or contradict its other terms."""
     if dataset.service is not None and terms.modes != ("call",):
         detail = "a service is granted whole, so its only mode is call; leave out the modes"

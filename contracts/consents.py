@@ -6,7 +6,7 @@
 The ledger orders consents and withdrawals, and makes each id single-use. It does not know whose
 consent it is, so contracts cannot match receipts to consents. The provider's nodes do that
 (`node.privacy.consent.messages`), and their release gates call `find_consent_refusal` before each
-chunk. `contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
+chunk. `contracts.grants.find_legal_basis_refusal` restricts the grants that can rely on consent.
 
 A consent also ends with the registration under which it was given (`contracts.issuers`).
 """
@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from contracts.catalogue import get_dataset
-from contracts.consortium import check_department_active
+from contracts.consortium import find_inactive_department_refusal
 from contracts.exchanges import commitment
 from contracts.grant_lifecycle import current_event
 from contracts.grants import (
@@ -195,7 +195,7 @@ def get_consent_grant(view: View, grant_id: bytes, *, time_ms: int) -> Grant | R
     return (
         find_retirement_refusal(view, grant)
         or find_grant_status_refusal(grant, time_ms=time_ms)
-        or check_department_active(view, grant.request.provider)
+        or find_inactive_department_refusal(view, grant.request.provider)
         or grant
     )
 

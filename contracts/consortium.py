@@ -433,7 +433,7 @@ def is_retired(view: View, department: str) -> bool:
     return entry is not None and entry.status == "retired"
 
 
-def check_department_active(view: View, department: str) -> Refusal | None:
+def find_inactive_department_refusal(view: View, department: str) -> Refusal | None:
     """Return a refusal unless the department is active, and so may provide and receive data."""
     member = get_member(view, department)
     if member is None:
@@ -444,17 +444,19 @@ def check_department_active(view: View, department: str) -> Refusal | None:
     return None
 
 
-def check_not_retired(view: View, department: str) -> Refusal | None:
+def find_retired_department_refusal(view: View, department: str) -> Refusal | None:
     """Return a refusal if the department has been retired."""
-    return check_department_active(view, department) if is_retired(view, department) else None
+    return (
+        find_inactive_department_refusal(view, department) if is_retired(view, department) else None
+    )
 
 
-def check_access_log_in_service(view: View, department: str) -> Refusal | None:
+def find_access_log_refusal(view: View, department: str) -> Refusal | None:
     """Return a refusal unless the department is active, or suspended with its access log kept."""
     member = get_member(view, department)
     if member is not None and member.keeps_access_log:
         return None
-    return check_department_active(view, department)
+    return find_inactive_department_refusal(view, department)
 
 
 def find_id_token_refusal(view: View, department: str) -> Refusal | None:
@@ -463,11 +465,11 @@ def find_id_token_refusal(view: View, department: str) -> Refusal | None:
     An intruder could use the token to read her access log at other departments. The nodes of a
     hosted department are its host's, so the host must be active too.
     """
-    refusal = check_access_log_in_service(view, department)
+    refusal = find_access_log_refusal(view, department)
     operator = get_serving_department(view, department)
     if refusal is not None or operator == department:
         return refusal
-    return check_department_active(view, operator)
+    return find_inactive_department_refusal(view, operator)
 
 
 def get_serving_department(view: View, department: str) -> str:
@@ -505,7 +507,7 @@ def may_act_for(view: View, node_id: NodeId, department: str) -> bool:
     if node_state.department == department:
         return True
     is_host = node_state.department == get_serving_department(view, department)
-    return is_host and check_department_active(view, node_state.department) is None
+    return is_host and find_inactive_department_refusal(view, node_state.department) is None
 
 
 def have_common_signer(view: View, first: str, second: str) -> bool:

@@ -36,7 +36,7 @@ from contracts.catalogue import (
     get_dataset,
     parse_description,
 )
-from contracts.consortium import check_department_active, is_retired
+from contracts.consortium import find_inactive_department_refusal, is_retired
 from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number, mark_in_use
@@ -60,10 +60,12 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     description = _read_description(context)
     if isinstance(description, Refusal):
         return description
-    refusal = _check_description(context, body, description) or _check_co_approvers(context, body)
+    refusal = _find_description_refusal(context, body, description) or _find_co_approver_refusal(
+        context, body
+    )
     if refusal is not None:
         return refusal
-    derivations = _validate_origins(context, body)
+    derivations = _evaluate_origins(context, body)
     if isinstance(derivations, Refusal):
         return derivations
     _put_dataset(context, body, description, version=1, derivations=derivations)
@@ -83,10 +85,10 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     types = {field.name: field.type for field in description.fields}
     removed = [name for name, _ in current.fields if name not in types]
     refusal = (
-        _check_not_permanent(current, removed)
-        or _check_description(context, body, description)
-        or _check_removal(current, removed)
-        or _check_names_are_new(current, types)
+        _find_permanent_dataset_refusal(current, removed)
+        or _find_description_refusal(context, body, description)
+        or _find_removal_refusal(current, removed)
+        or _find_reused_name_refusal(current, types)
     )
     if refusal is not None:
         return refusal
@@ -109,7 +111,9 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         return Refusal("incompatible-change", "the grants from which it is derived")
     if body.delivery != current.offer.delivery:
         return Refusal("incompatible-change", "the delivery method")
-    refusal = _check_co_approvers_kept(context, current, body) or _check_co_approvers(context, body)
+    refusal = _find_dropped_co_approver_refusal(
+        context, current, body
+    ) or _find_co_approver_refusal(context, body)
     if refusal is not None:
         return refusal
     _put_dataset(
@@ -173,7 +177,7 @@ def remove_co_approver(
     return None
 
 
-def _check_not_permanent(current: Dataset, removed: Sequence[str]) -> Refusal | None:
+def _find_permanent_dataset_refusal(current: Dataset, removed: Sequence[str]) -> Refusal | None:
     for name in removed:
         if name in current.permanent_fields:
             role = "the change column" if name == current.change_field else "a subject field"
@@ -182,7 +186,7 @@ def _check_not_permanent(current: Dataset, removed: Sequence[str]) -> Refusal | 
     return None
 
 
-def _check_removal(current: Dataset, removed: Sequence[str]) -> Refusal | None:
+def _find_removal_refusal(current: Dataset, removed: Sequence[str]) -> Refusal | None:
     used = [
         f"{name} is part of {format_count(grants, 'grant')}"
         for name, grants in current.in_use
@@ -196,7 +200,7 @@ def _check_removal(current: Dataset, removed: Sequence[str]) -> Refusal | None:
     return None
 
 
-def _check_names_are_new(current: Dataset, names: Collection[str]) -> Refusal | None:
+def _find_reused_name_refusal(current: Dataset, names: Collection[str]) -> Refusal | None:
     reused = [name for name in current.removed_names if name in names]
     return Refusal("field-removed", ", ".join(reused)) if reused else None
 
@@ -229,7 +233,7 @@ def _find_changed_filter(current: Dataset, types: Mapping[str, str]) -> str | No
     return None
 
 
-def _check_co_approvers_kept(
+def _find_dropped_co_approver_refusal(
     context: Context, current: Dataset, body: DatasetOffer
 ) -> Refusal | None:
     for name in current.offer.co_approvers:
@@ -247,7 +251,7 @@ def _read_description(context: Context) -> Description | Refusal:
         return Refusal("invalid-dataset", str(error))
 
 
-def _check_description(
+def _find_description_refusal(
     context: Context, body: DatasetOffer, description: Description
 ) -> Refusal | None:
     if body.name == ACCESS_LOG_DATASET and not _is_built_in_access_log(body, description):
@@ -347,20 +351,20 @@ def _find_invalid_change_field(description: Description) -> str | None:
     return None
 
 
-def _check_co_approvers(context: Context, body: DatasetOffer) -> Refusal | None:
+def _find_co_approver_refusal(context: Context, body: DatasetOffer) -> Refusal | None:
     names = list(body.co_approvers)
     if names != sorted(set(names)):
         return Refusal("invalid-dataset", "the co-approvers must be sorted and unique")
     for name in names:
         if name == context.department:
             return Refusal("invalid-dataset", "the publisher cannot be a co-approver")
-        refusal = check_department_active(context.state, name)
+        refusal = find_inactive_department_refusal(context.state, name)
         if refusal is not None and refusal.code != "department-suspended":
             return refusal
     return None
 
 
-def _validate_origins(context: Context, body: DatasetOffer) -> int | Refusal:
+def _evaluate_origins(context: Context, body: DatasetOffer) -> int | Refusal:
     """Validate the origin grants and return the length of the onward sharing chain."""
     if list(body.derived_from) != sorted(set(body.derived_from)):
         return Refusal("invalid-dataset", "the origin grants must be sorted and unique")

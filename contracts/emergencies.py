@@ -24,9 +24,9 @@ from msgspec import Meta
 from contracts.catalogue import get_dataset
 from contracts.grant_lifecycle import (
     build_grant,
-    check_no_self_approval,
-    check_still_shared,
     current_event,
+    find_self_approval_refusal,
+    find_sharing_refusal,
     insert_grant,
     set_status,
     update_grant,
@@ -138,7 +138,7 @@ def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
         return Refusal(
             "emergency-expired", f"it was declared at {format_time(grant.requested.time_ms)}"
         )
-    refusal = check_still_shared(context.state, grant.request)
+    refusal = find_sharing_refusal(context.state, grant.request)
     if refusal is not None:
         return refusal
     awaiting_review = get_unreviewed(context.state, grant.consumer).grants
@@ -170,7 +170,7 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
     reviewers = get_emergency_reviewers(context.state, grant)
     if context.department not in reviewers and not is_overdue:
         return Refusal("not-the-provider", f"{' or '.join(reviewers)} reviews this emergency")
-    refusal = check_no_self_approval(context, grant)
+    refusal = find_self_approval_refusal(context, grant)
     if refusal is not None:
         return refusal
     if emergency.confirmed is None or emergency.review is not None:

@@ -387,7 +387,7 @@ def find_request_refusal(
     refusal = find_grant_refusal(view, grant, time_ms=time_ms)
     if refusal is not None:
         return refusal
-    refusal = _check_terms_match(
+    refusal = _find_terms_mismatch_refusal(
         grant, request.grant_version, request.purpose, grant.request.legal_basis
     )
     if refusal is not None:
@@ -405,7 +405,7 @@ def find_request_refusal(
     return find_limit_refusal(grant, EXCHANGE_USAGE_MIN, time_ms=time_ms)
 
 
-def _check_terms_match(
+def _find_terms_mismatch_refusal(
     grant: Grant, version: int, purpose: str, legal_basis: str
 ) -> Refusal | None:
     """Return a refusal unless the version, purpose and legal basis match the grant."""
@@ -455,7 +455,7 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
     Each grant must be valid at this point in the ledger (`find_grant_refusal`), so receipts under a
     revoked grant are refused.
     """
-    refusal = _check_lines(context, body.lines)
+    refusal = _find_lines_refusal(context, body.lines)
     if refusal is not None:
         return refusal
     for line_index, line in enumerate(body.lines):
@@ -468,9 +468,9 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
         enforced = _with_enforceable_limits(context.state, grant)
         refusal = (
             find_grant_refusal(context.state, enforced, time_ms=context.time_ms)
-            or _check_terms_match(grant, line.version, line.purpose, line.legal_basis)
+            or _find_terms_mismatch_refusal(grant, line.version, line.purpose, line.legal_basis)
             or find_mode_refusal(grant.request, line.mode)
-            or _check_epoch(context.state, grant, line)
+            or _find_epoch_refusal(context.state, grant, line)
             or find_limit_refusal(enforced, added, time_ms=context.time_ms)
         )
         if refusal is not None:
@@ -529,7 +529,7 @@ def _with_enforceable_limits(view: View, grant: Grant) -> Grant:
     )
 
 
-def _check_epoch(view: View, grant: Grant, line: ReceiptLine) -> Refusal | None:
+def _find_epoch_refusal(view: View, grant: Grant, line: ReceiptLine) -> Refusal | None:
     """Return a refusal unless the line uses the grant's current tag key, or needs no tags.
 
     The last key of the period before is accepted too, for exchanges that span the change.
@@ -551,7 +551,7 @@ def _check_epoch(view: View, grant: Grant, line: ReceiptLine) -> Refusal | None:
 
 def record_acknowledgements(context: Context, body: Acknowledgements) -> Refusal | None:
     """Record that a consumer received exchanges. Allowed even after the grant has ended."""
-    refusal = _check_lines(context, body.lines)
+    refusal = _find_lines_refusal(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
@@ -569,7 +569,7 @@ def record_acknowledgements(context: Context, body: Acknowledgements) -> Refusal
 
 def record_voids(context: Context, body: Voids) -> Refusal | None:
     """Void receipts whose data was not sent, or only in part."""
-    refusal = _check_lines(context, body.lines)
+    refusal = _find_lines_refusal(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
@@ -587,7 +587,7 @@ def record_voids(context: Context, body: Voids) -> Refusal | None:
 
 def record_denials(context: Context, body: Denials) -> Refusal | None:
     """Record the requests that a provider denied, and update the counters of its grants."""
-    refusal = _check_lines(context, body.lines)
+    refusal = _find_lines_refusal(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
@@ -600,7 +600,9 @@ def record_denials(context: Context, body: Denials) -> Refusal | None:
     return None
 
 
-def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -> Refusal | None:
+def _find_lines_refusal(
+    context: Context, lines: Sequence[ReceiptLine | SummaryLine]
+) -> Refusal | None:
     count = lines[0].count
     if len(lines) > 1:
         grants = [line.grant_id for line in lines]
@@ -689,7 +691,7 @@ def response_commitment(
     return commitment(first_ledger_id, role="response", blinding=blinding, content=content)
 
 
-def verify_opening(
+def is_valid_opening(
     value: bytes, first_ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes
 ) -> bool:
     """Return True if `value` commits to `content` under `blinding`. Compares in constant time."""

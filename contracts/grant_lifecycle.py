@@ -10,11 +10,11 @@ from collections import Counter
 
 import msgspec
 
-from contracts.access_modes import check_requested_modes
+from contracts.access_modes import find_requested_modes_refusal
 from contracts.application_grants import index_grant
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset, has_resident_subject
 from contracts.consortium import (
-    check_not_retired,
+    find_retired_department_refusal,
     have_common_signer,
     is_retired,
 )
@@ -35,10 +35,10 @@ from contracts.grants import (
     Stage,
     Status,
     Suspension,
-    check_legal_basis,
-    check_may_provide,
     derive_coverage,
     find_excess,
+    find_legal_basis_refusal,
+    find_provider_refusal,
     get_approvers,
     get_grant,
     intersect_approval,
@@ -60,7 +60,7 @@ from contracts.state import (
     grants_list,
     policy_key,
 )
-from contracts.vocabularies import check_terms
+from contracts.vocabularies import find_vocabulary_refusal
 from ledger.codec import encode
 from ledger.timestamps import format_time
 
@@ -123,7 +123,7 @@ def build_grant(
 
     An emergency grant has no pending version, because it bypasses the ordinary approval process.
     """
-    dataset = _validate_request(context, body, amended=None)
+    dataset = _evaluate_request(context, body, amended=None)
     if isinstance(dataset, Refusal):
         return dataset
     pending = None if emergency is not None else _build_pending(context, None, dataset, version=1)
@@ -167,7 +167,7 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if isinstance(grant, Refusal):
         return grant
     amendment = body.request
-    refusal = _check_fixed_terms(grant.request, amendment)
+    refusal = _find_fixed_terms_refusal(grant.request, amendment)
     if refusal is not None:
         return refusal
     if grant.status not in ("approved", "suspended") or grant.emergency is not None:
@@ -178,7 +178,7 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if amendment.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
         start = format_time(amendment.valid_from_ms)
         return Refusal("invalid-validity", f"it starts at {start}, which is in the future")
-    dataset = _validate_request(context, amendment, amended=grant)
+    dataset = _evaluate_request(context, amendment, amended=grant)
     if isinstance(dataset, Refusal):
         return dataset
     version = grant.versions + 1
@@ -189,7 +189,7 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     return None
 
 
-def _check_fixed_terms(current: GrantRequest, amendment: GrantRequest) -> Refusal | None:
+def _find_fixed_terms_refusal(current: GrantRequest, amendment: GrantRequest) -> Refusal | None:
     """Return a refusal if an amendment changes a term that a grant keeps for life."""
     if amendment.dataset_name != current.dataset_name:
         return Refusal("dataset-mismatch", amendment.dataset_name)
@@ -254,7 +254,7 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
     undecided = set(approvers) - set(pending.approved_by)
     if undecided and context.department not in undecided:
         return Refusal("already-decided", f"{context.department} has already approved")
-    refusal = check_no_self_approval(context, grant) or check_still_shared(
+    refusal = find_self_approval_refusal(context, grant) or find_sharing_refusal(
         context.state, grant.latest_request
     )
     if refusal is not None:
@@ -345,8 +345,8 @@ def _intersect_approvals(
             f"it would end before its start at {format_time(intersection.valid_from_ms)}",
         )
     return (
-        check_requested_modes(intersection, dataset)
-        or _check_hidden_persons(intersection, dataset)
+        find_requested_modes_refusal(intersection, dataset)
+        or _find_hidden_persons_refusal(intersection, dataset)
         or intersection
     )
 
@@ -390,7 +390,7 @@ def suspend(context: Context, body: GrantDecision) -> Refusal | None:
     suspenders = () if grant is None else grant.suspended_by
     if grant is None or not suspenders or context.department in suspenders:
         return _transition(context, body, ("approved",), "suspended")
-    refusal = check_is_approver(context.state, grant, context.department)
+    refusal = find_approver_refusal(context.state, grant, context.department)
     if refusal is not None:
         return refusal
     suspension = Suspension(body.reason, current_event(context))
@@ -410,7 +410,7 @@ def resume(context: Context, body: GrantDecision) -> Refusal | None:
     suspenders = [suspension.event.department for suspension in suspensions]
     if suspenders and context.department not in suspenders:
         return Refusal("not-the-suspender", f"{', '.join(suspenders)} suspended the grant")
-    refusal = check_no_self_approval(context, grant)
+    refusal = find_self_approval_refusal(context, grant)
     if refusal is not None:
         return refusal
     remaining = [each for each in suspensions if each.event.department != context.department]
@@ -458,9 +458,9 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = check_is_approver(context.state, grant, context.department) or check_no_self_approval(
-        context, grant
-    )
+    refusal = find_approver_refusal(
+        context.state, grant, context.department
+    ) or find_self_approval_refusal(context, grant)
     if refusal is not None:
         return refusal
     if grant.status in ("requested", "refused"):
@@ -476,7 +476,7 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     if body.until_ms == ends_ms:
         return Refusal("nothing-to-change", f"it is deferred until {format_time(ends_ms)}")
     from_ms = max(grant.requested.time_ms, grant.request.valid_from_ms)
-    refusal = _check_deferral(context, from_ms, body.until_ms, before_ms=ends_ms)
+    refusal = _find_deferral_refusal(context, from_ms, body.until_ms, before_ms=ends_ms)
     if refusal is not None:
         return refusal
     record_deferral(context, grant, body.until_ms + grant.margin_ms)
@@ -485,14 +485,14 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     return None
 
 
-def check_is_approver(view: View, grant: Grant, department: str) -> Refusal | None:
+def find_approver_refusal(view: View, grant: Grant, department: str) -> Refusal | None:
     """Return a refusal unless the department is the provider or a current co-approver."""
     if department not in get_approvers(view, grant):
         return Refusal("not-the-provider", f"{grant.request.provider} provides this grant's data")
     return None
 
 
-def check_no_self_approval(context: Context, grant: Grant) -> Refusal | None:
+def find_self_approval_refusal(context: Context, grant: Grant) -> Refusal | None:
     """Refuse a co-approver's decision if one department can sign for both it and the consumer.
 
     The provider is exempt, because its host already has the data.
@@ -509,7 +509,7 @@ def _transition(
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = check_is_approver(context.state, grant, context.department)
+    refusal = find_approver_refusal(context.state, grant, context.department)
     if refusal is not None:
         return refusal
     if grant.status not in from_statuses:
@@ -589,7 +589,9 @@ def _get_pending_for_approver(
 ) -> tuple[Grant, PendingVersion] | Refusal:
     """Return a grant and its pending version, or a refusal unless the author is an approver."""
     grant = get_grant(context.state, grant_id)
-    refusal = None if grant is None else check_is_approver(context.state, grant, context.department)
+    refusal = (
+        None if grant is None else find_approver_refusal(context.state, grant, context.department)
+    )
     return refusal or _get_pending(context, grant_id, version, stages)
 
 
@@ -622,7 +624,7 @@ def _build_pending(
     )
 
 
-def _validate_request(
+def _evaluate_request(
     context: Context, body: GrantRequest, *, amended: Grant | None
 ) -> Dataset | Refusal:
     """Validate a request, an emergency, an amendment or a renewal, and return its dataset.
@@ -635,11 +637,11 @@ def _validate_request(
     if dataset is None:
         return Refusal("unknown-dataset", dataset_name)
     if dataset.status == "withdrawn":
-        retired = check_not_retired(context.state, body.provider)
+        retired = find_retired_department_refusal(context.state, body.provider)
         return retired or Refusal("dataset-withdrawn", dataset_name)
     if body.provider == context.department and body.dataset != ACCESS_LOG_DATASET:
         return Refusal("own-dataset", dataset_name)
-    inactive = check_may_provide(context.state, context.department, body)
+    inactive = find_provider_refusal(context.state, context.department, body)
     if inactive is not None:
         return inactive
     for name in dataset.offer.co_approvers:
@@ -658,7 +660,7 @@ def _validate_request(
     problem = find_row_filter_error(body.row_filter, dataset)
     if problem is not None:
         return Refusal("invalid-row-filter", problem)
-    refusal = _check_vocabulary(context.state, body, amended)
+    refusal = _find_new_terms_refusal(context.state, body, amended)
     if refusal is not None:
         return refusal
     problem = _find_invalid_limit(body.limits, dataset)
@@ -666,18 +668,20 @@ def _validate_request(
         return Refusal("invalid-limits", problem)
     deferred_until_ms = None if amended is None else amended.deferred_until_ms
     return (
-        check_requested_modes(body, dataset)
-        or _check_hidden_persons(body, dataset)
-        or _check_validity_period(context, body)
-        or check_still_shared(context.state, body)
-        or _check_disclosure(context, body, dataset, deferred_until_ms)
+        find_requested_modes_refusal(body, dataset)
+        or _find_hidden_persons_refusal(body, dataset)
+        or _find_validity_period_refusal(context, body)
+        or find_sharing_refusal(context.state, body)
+        or _find_disclosure_refusal(context, body, dataset, deferred_until_ms)
         or dataset
     )
 
 
-def _check_vocabulary(view: View, body: GrantRequest, amended: Grant | None) -> Refusal | None:
+def _find_new_terms_refusal(
+    view: View, body: GrantRequest, amended: Grant | None
+) -> Refusal | None:
     """Refuse terms that are not in the vocabulary, except to narrow a grant that has them."""
-    refusal = check_terms(view, purpose=body.purpose, legal_basis=body.legal_basis)
+    refusal = find_vocabulary_refusal(view, purpose=body.purpose, legal_basis=body.legal_basis)
     if refusal is None or amended is None:
         return refusal
     if is_narrowing(amended.request, body):
@@ -686,7 +690,7 @@ def _check_vocabulary(view: View, body: GrantRequest, amended: Grant | None) -> 
     return Refusal(refusal.code, f"{refusal.detail}, {remedy}")
 
 
-def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:
+def find_sharing_refusal(view: View, body: GrantRequest) -> Refusal | None:
     """Return a refusal if the dataset's sharing class or classification rules out the request.
 
     The publisher can change both at any time, so each approval repeats this check.
@@ -695,7 +699,7 @@ def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:
     assert dataset is not None, "datasets are never deleted"
     if dataset.offer.sharing == "closed":
         return Refusal("not-shared", f"{body.provider}/{body.dataset}")
-    return check_legal_basis(view, body, dataset)
+    return find_legal_basis_refusal(view, body, dataset)
 
 
 def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
@@ -707,7 +711,7 @@ def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
     return limits.find_error()
 
 
-def _check_hidden_persons(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
+def _find_hidden_persons_refusal(terms: GrantRequest, dataset: Dataset) -> Refusal | None:
     """Refuse a limit on persons that would count further persons whom the grant hides.
 
     At the limit, only lookups of persons who were counted succeed. A consumer could so find the
@@ -732,7 +736,7 @@ def _check_hidden_persons(terms: GrantRequest, dataset: Dataset) -> Refusal | No
     return None
 
 
-def _check_disclosure(
+def _find_disclosure_refusal(
     context: Context, body: GrantRequest, dataset: Dataset, deferred_until_ms: int | None
 ) -> Refusal | None:
     """Return a refusal if the requested disclosure mode is invalid for the dataset."""
@@ -747,10 +751,10 @@ def _check_disclosure(
     if body.disclosure != "deferred" or has_ended:
         return None
     from_ms = max(context.time_ms, body.valid_from_ms)
-    return _check_deferral(context, from_ms, deferred_until_ms or body.deferred_until_ms)
+    return _find_deferral_refusal(context, from_ms, deferred_until_ms or body.deferred_until_ms)
 
 
-def _check_deferral(
+def _find_deferral_refusal(
     context: Context, from_ms: int, until_ms: int, *, before_ms: int = 0
 ) -> Refusal | None:
     """Return a refusal unless exchanges starting at `from_ms` may be deferred until `until_ms`.
@@ -774,7 +778,7 @@ def _describe_disclosure(body: GrantRequest) -> str:
     return f"deferred until {format_time(body.deferred_until_ms)}"
 
 
-def _check_validity_period(context: Context, body: GrantRequest) -> Refusal | None:
+def _find_validity_period_refusal(context: Context, body: GrantRequest) -> Refusal | None:
     """Return a refusal if the requested validity period is empty, too long or already over."""
     latest_ms = body.valid_from_ms + context.setting("grant-validity-max-ms")
     if max(body.valid_from_ms, context.time_ms) < body.valid_until_ms <= latest_ms:

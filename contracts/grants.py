@@ -38,9 +38,9 @@ from contracts.catalogue import (
     has_resident_subject,
 )
 from contracts.consortium import (
-    check_access_log_in_service,
-    check_department_active,
-    check_not_retired,
+    find_access_log_refusal,
+    find_inactive_department_refusal,
+    find_retired_department_refusal,
     is_retired,
 )
 from contracts.issuers import get_portal
@@ -720,9 +720,7 @@ def find_grant_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | N
         detail = f"grant {grant.grant_id.hex()[:16]}… allows exchanges {hours}"
         refusal = Refusal("outside-hours", detail)
     if refusal is None:
-        refusal = _check_dataset_available(
-            view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX
-        )
+        refusal = _find_dataset_refusal(view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX)
     if refusal is None:
         return None
     # Any other refusal would suggest that waiting or a renewal can help.
@@ -732,7 +730,9 @@ def find_grant_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | N
 def find_retirement_refusal(view: View, grant: Grant) -> Refusal | None:
     """Return a refusal if the provider or the consumer is retired, which ends a grant for good."""
     provider, consumer = grant.request.provider, grant.consumer
-    return check_not_retired(view, provider) or check_not_retired(view, consumer)
+    return find_retired_department_refusal(view, provider) or find_retired_department_refusal(
+        view, consumer
+    )
 
 
 def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
@@ -771,26 +771,26 @@ def find_grant_usability_refusal(view: View, grant: Grant, *, time_ms: int) -> R
         or grant.request.limits.find_quota_refusal(
             Counts(grant.used().exchanges + 1), name=short_id
         )
-        or _check_parties(
+        or _find_parties_refusal(
             view, grant, get_dataset(view, grant.request.provider, grant.request.dataset)
         )
     )
 
 
-def _check_parties(view: View, grant: Grant, dataset: Dataset | None) -> Refusal | None:
+def _find_parties_refusal(view: View, grant: Grant, dataset: Dataset | None) -> Refusal | None:
     """Return a refusal if the dataset is withdrawn or either department is inactive."""
     request = grant.request
     if dataset is None or dataset.status == "withdrawn":
         return Refusal("dataset-withdrawn", f"{request.provider}/{request.dataset}")
-    refusal = check_may_provide(view, grant.consumer, request)
-    return refusal or check_department_active(view, grant.consumer)
+    refusal = find_provider_refusal(view, grant.consumer, request)
+    return refusal or find_inactive_department_refusal(view, grant.consumer)
 
 
-def check_may_provide(view: View, consumer: str, terms: GrantRequest) -> Refusal | None:
+def find_provider_refusal(view: View, consumer: str, terms: GrantRequest) -> Refusal | None:
     """Return a refusal if the provider's status rules out a grant with these terms."""
     if is_portal_request(view, consumer, terms):
-        return check_access_log_in_service(view, terms.provider)
-    return check_department_active(view, terms.provider)
+        return find_access_log_refusal(view, terms.provider)
+    return find_inactive_department_refusal(view, terms.provider)
 
 
 def is_portal_request(view: View, consumer: str, terms: GrantRequest) -> bool:
@@ -803,7 +803,7 @@ def is_portal_request(view: View, consumer: str, terms: GrantRequest) -> bool:
     )
 
 
-def _check_dataset_available(
+def _find_dataset_refusal(
     view: View, grant: Grant, *, time_ms: int, derivations: int
 ) -> Refusal | None:
     """Return a refusal if the grant's dataset is unavailable.
@@ -814,11 +814,11 @@ def _check_dataset_available(
     """
     request = grant.request
     dataset = get_dataset(view, request.provider, request.dataset)
-    refusal = _check_parties(view, grant, dataset)
+    refusal = _find_parties_refusal(view, grant, dataset)
     if refusal is not None:
         return refusal
-    assert dataset is not None, "checked by _check_parties"
-    refusal = check_legal_basis(view, request, dataset)  # it may have been reclassified
+    assert dataset is not None, "checked by _find_parties_refusal"
+    refusal = find_legal_basis_refusal(view, request, dataset)  # it may have been reclassified
     if refusal is not None:
         return refusal
     for grant_id in dataset.offer.derived_from:
@@ -828,7 +828,7 @@ def _check_dataset_available(
             return Refusal(
                 "origin-grant-invalid", f"{dataset_name} under grant {grant_id.hex()[:16]}…"
             )
-        refusal = find_grant_status_refusal(origin, time_ms=time_ms) or _check_dataset_available(
+        refusal = find_grant_status_refusal(origin, time_ms=time_ms) or _find_dataset_refusal(
             view, origin, time_ms=time_ms, derivations=derivations - 1
         )
         if refusal is not None:
@@ -891,7 +891,7 @@ def list_scalar_fields(view: View, grant: Grant, dataset: Dataset) -> tuple[str,
     return tuple(name for name in grant.request.fields if name not in exempt)
 
 
-def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Refusal | None:
+def find_legal_basis_refusal(view: View, request: GrantRequest, dataset: Dataset) -> Refusal | None:
     """Return a refusal if the terms rely on consent, but would allow a way around it.
 
     A partial approval only narrows the terms, and no row filter can use another person's field.

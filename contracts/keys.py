@@ -21,14 +21,19 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import replace
 
-from contracts.consortium import check_department_active, get_member, get_node, get_record_key
+from contracts.consortium import (
+    find_inactive_department_refusal,
+    get_member,
+    get_node,
+    get_record_key,
+)
 from contracts.membership import add_key, revoke_key
 from contracts.refusals import Refusal
 from contracts.state import NODES, Context, node_key, recovered_key
 from ledger.codec import Format
 from ledger.errors import BadKey
 from ledger.genesis import Address, RecordKey
-from ledger.signatures import check_public_key, verify
+from ledger.signatures import check_public_key, is_valid_signature
 from ledger.statements import key_recovery_statement, record_key_statement
 from ledger.types import Identifier, Natural, NodeId, PublicKey, Signature
 
@@ -90,13 +95,13 @@ def add(context: Context, body: KeyAdd) -> Refusal | None:
     """Add a record key to the author's department."""
     name, key = context.department, body.key.key
     statement = record_key_statement(context.ledger_id, department=name, key=key)
-    return _verify_and_add(context, name, body.key, statement, body.signature, host=body.host)
+    return _add_signed_key(context, name, body.key, statement, body.signature, host=body.host)
 
 
 def recover(context: Context, body: KeyRecover) -> Refusal | None:
     """Replace all of a department's record keys with a new one, authorized by its recovery key."""
     name = body.department
-    refusal = check_department_active(context.state, name)
+    refusal = find_inactive_department_refusal(context.state, name)
     if refusal is not None and refusal.code != "department-suspended":
         return refusal
     owner = get_member(context.state, name)
@@ -112,14 +117,14 @@ def recover(context: Context, body: KeyRecover) -> Refusal | None:
         holder=new_key.holder,
         signed_ms=body.signed_ms,
     )
-    if not verify(recovery_key, statement, body.recovery_signature):
+    if not is_valid_signature(recovery_key, statement, body.recovery_signature):
         return Refusal("invalid-enrolment", f"the recovery key {recovery_key.hex()} did not sign")
     refusal = _advance_recovery_time(context, name, body.signed_ms)
     if refusal is not None:
         return refusal
     for key in (*owner.record_keys, *(() if owner.host is None else (owner.host.key,))):
         revoke_key(context, key)
-    return _verify_and_add(context, name, new_key, statement, body.signature)
+    return _add_signed_key(context, name, new_key, statement, body.signature)
 
 
 def _advance_recovery_time(context: Context, name: str, signed_ms: int) -> Refusal | None:
@@ -137,7 +142,7 @@ def _advance_recovery_time(context: Context, name: str, signed_ms: int) -> Refus
     return None
 
 
-def _verify_and_add(
+def _add_signed_key(
     context: Context,
     name: str,
     new_key: RecordKey,
@@ -151,7 +156,7 @@ def _verify_and_add(
         check_public_key(key)
     except BadKey as error:
         return Refusal("invalid-enrolment", str(error))
-    if not verify(key, statement, signature):
+    if not is_valid_signature(key, statement, signature):
         return Refusal("invalid-enrolment", f"the new key {key.hex()} did not sign")
     return add_key(context, name, key, new_key.holder, host=host)
 

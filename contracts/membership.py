@@ -33,7 +33,7 @@ from contracts.consortium import (
     Member,
     NodeState,
     cancel_rules_upgrade,
-    check_department_active,
+    find_inactive_department_refusal,
     get_active_departments,
     get_active_nodes,
     get_departing_nodes,
@@ -407,7 +407,7 @@ def execute_action(context: Context, action: Action) -> Refusal | None:
 
 
 def _admit_department(context: Context, action: AdmitDepartment) -> Refusal | None:
-    enrolled = _verify_enrolment(context, action.enrolment)
+    enrolled = _evaluate_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
     name = enrolled.department
@@ -513,7 +513,7 @@ def _set_active(context: Context, name: str, *, active: bool) -> None:
 
 
 def _admit_node(context: Context, action: AdmitNode) -> Refusal | None:
-    enrolled = _verify_enrolment(context, action.enrolment)
+    enrolled = _evaluate_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
     owner = _get_unretired_member(context, enrolled.department)
@@ -538,7 +538,7 @@ def _replace_node(context: Context, action: ReplaceNode) -> Refusal | None:
     node_state = _get_active_node(context, action.node_id)
     if isinstance(node_state, Refusal):
         return node_state
-    enrolled = _verify_enrolment(context, action.enrolment)
+    enrolled = _evaluate_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
     if enrolled.department != node_state.department:
@@ -679,7 +679,7 @@ def _set_host(context: Context, name: str, host: Host) -> Refusal | None:
     host_member = get_member(context.state, host.department)
     if host_member is None or not host_member.nodes:
         return Refusal("unknown-node", f"{host.department} has no node to host {name}")
-    refusal = check_department_active(context.state, host.department)
+    refusal = find_inactive_department_refusal(context.state, host.department)
     if refusal is not None:
         return refusal
     owner = get_member(context.state, name)
@@ -716,7 +716,7 @@ def _change_setting(context: Context, action: ChangeSetting) -> Refusal | None:
 # Enrolments.
 
 
-def _verify_enrolment(context: Context, signed: SignedEnrolment) -> EnrolledDepartment | Refusal:
+def _evaluate_enrolment(context: Context, signed: SignedEnrolment) -> EnrolledDepartment | Refusal:
     """Verify that an enrolment is for this ledger and signed by all its keys, and unpack it."""
     try:
         file = open_enrolment(signed)

@@ -139,7 +139,7 @@ def has_nested_data_under_consent(view: View, grant: Grant) -> bool:
 
 def permit(context: Context, body: GrantPermit) -> Refusal | None:
     """Approve a pending version under the provider's policy."""
-    refusal = _check_citation(context, body.grant_id, body.citation)
+    refusal = _find_citation_refusal(context, body.grant_id, body.citation)
     if refusal is not None:
         return refusal
     grant = get_grant(context.state, body.grant_id)
@@ -153,11 +153,13 @@ def permit(context: Context, body: GrantPermit) -> Refusal | None:
 
 def forbid(context: Context, body: GrantForbid) -> Refusal | None:
     """Refuse a pending version under the provider's policy."""
-    refusal = _check_citation(context, body.grant_id, body.citation)
+    refusal = _find_citation_refusal(context, body.grant_id, body.citation)
     return refusal or refuse(context, GrantReply(body.grant_id, body.reason, body.version))
 
 
-def _check_citation(context: Context, grant_id: bytes, citation: PolicyReference) -> Refusal | None:
+def _find_citation_refusal(
+    context: Context, grant_id: bytes, citation: PolicyReference
+) -> Refusal | None:
     """Return a refusal unless the author is the provider and cites the dataset's current policy."""
     grant = get_grant(context.state, grant_id)
     if grant is None:

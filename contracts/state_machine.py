@@ -19,8 +19,8 @@ from contracts.consortium import (
     SETTINGS,
     Member,
     UnsupportedRules,
-    check_department_active,
     department_of_key,
+    find_inactive_department_refusal,
     genesis_voters,
     get_member,
     get_setting,
@@ -145,7 +145,7 @@ class Candidate(msgspec.Struct, frozen=True, gc=False):
         record: None if the bytes could not be parsed.
         parse_error: Why they could not be parsed, otherwise empty.
         signature_valid: Whether the signature verifies under the header's key
-            (`ledger.signatures.verify`).
+            (`ledger.signatures.is_valid_signature`).
         leaf_hash: The record's leaf hash, or None if not yet computed.
         attachment_valid: Whether the attachment passed `find_attachment_error`, or None if not yet
             checked.
@@ -321,8 +321,12 @@ class BlockExecution:
         self._state.begin()
         author = get_member(self._state, header.department)
         is_active = author is not None and author.status == "active"
-        inactive = None if is_active else check_department_active(self._state, header.department)
-        refusal = self._check_envelope(record, inactive, signature_valid=candidate.signature_valid)
+        inactive = (
+            None if is_active else find_inactive_department_refusal(self._state, header.department)
+        )
+        refusal = self._find_envelope_refusal(
+            record, inactive, signature_valid=candidate.signature_valid
+        )
         if refusal is not None:
             return refusal
         contract = get_contract(header.kind, rules=self.rules)
@@ -334,7 +338,7 @@ class BlockExecution:
         ):
             return inactive
         if author.host is not None and author.host.key == header.key:
-            host_refusal = self._check_host_key(
+            host_refusal = self._find_host_key_refusal(
                 header, author.host.department, by_host=contract.by_host
             )
             if host_refusal is not None:
@@ -350,7 +354,7 @@ class BlockExecution:
             body = check_rules_version(contract.body.decode(bytes(header.body)), self.rules)
         except Malformed as error:
             return Refusal("malformed-body", str(error))
-        attachment_refusal = self._check_attachment(
+        attachment_refusal = self._find_attachment_refusal(
             record, contract.attachment_type, body, candidate.attachment_valid
         )
         if attachment_refusal is not None:
@@ -385,10 +389,10 @@ class BlockExecution:
         assert contract is not None, "callers pass only registered kinds"
         author = get_member(self._state, department)
         if author is None or author.status != "suspended":
-            return check_department_active(self._state, department)
+            return find_inactive_department_refusal(self._state, department)
         if self._may_write_suspended(contract, author, encode(body)):
             return None
-        return check_department_active(self._state, department)
+        return find_inactive_department_refusal(self._state, department)
 
     def _may_write_suspended(self, contract: Contract, author: Member, body: bytes) -> bool:
         if contract.while_suspended:
@@ -423,7 +427,7 @@ class BlockExecution:
         self._state.rollback()
         return refusal
 
-    def _check_envelope(
+    def _find_envelope_refusal(
         self, record: Record, inactive: Refusal | None, *, signature_valid: bool
     ) -> Refusal | None:
         """Run the checks that apply to every record kind.
@@ -454,15 +458,17 @@ class BlockExecution:
             return Refusal("bad-signature", header.key.hex())
         return None
 
-    def _check_host_key(self, header: RecordHeader, host: str, *, by_host: bool) -> Refusal | None:
+    def _find_host_key_refusal(
+        self, header: RecordHeader, host: str, *, by_host: bool
+    ) -> Refusal | None:
         """Refuse a record signed by a host unless the host is active and may sign this kind."""
-        if check_department_active(self._state, host) is not None:
+        if find_inactive_department_refusal(self._state, host) is not None:
             return Refusal("host-key-not-allowed", f"the host {host} is not active")
         if by_host:
             return None
         return Refusal("host-key-not-allowed", f"{header.key.hex()} for {header.department}")
 
-    def _check_attachment(
+    def _find_attachment_refusal(
         self, record: Record, required_type: str | None, body: Any, attachment_valid: bool | None
     ) -> Refusal | None:
         reference = record.header.attached

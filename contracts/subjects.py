@@ -28,7 +28,7 @@ from ledger.codec import Format
 from ledger.errors import BadKey
 from ledger.signatures import check_public_key
 from ledger.types import Hash, Natural, PublicKey
-from ledger.vrf import VrfKey, output_of, verify_proof
+from ledger.vrf import VrfKey, get_proven_output, output_of
 
 TAG_BYTES = 32
 
@@ -112,11 +112,11 @@ def tag_from_proof(proof: bytes) -> bytes:
     return output_of(proof)[:TAG_BYTES]
 
 
-def verify_tag_proof(
+def get_proven_tag(
     public_key: bytes, grant_id: bytes, identifier: str, proof: bytes
 ) -> bytes | None:
     """Verify a proof and return the person's tag under the grant, or None if it is invalid."""
-    output = verify_proof(public_key, _message(grant_id, identifier), proof)
+    output = get_proven_output(public_key, _message(grant_id, identifier), proof)
     return None if output is None else output[:TAG_BYTES]
 
 

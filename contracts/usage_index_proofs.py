@@ -21,7 +21,7 @@ from contracts.ledger_reader import read_item
 from contracts.periods import GrantPeriod, get_grant_period
 from contracts.registry import CONTRACTS
 from contracts.state import PROVIDERS_LIST, View, period_grants_list, receipts_list
-from contracts.subjects import verify_tag_proof
+from contracts.subjects import get_proven_tag
 from contracts.usage_index import (
     ACCESS_ITEM_BYTES,
     COVERED_GRANT_BYTES,
@@ -239,7 +239,7 @@ class SubjectAccessProof(Format, frozen=True):
         Raises:
             ProofMismatch: The tag or the access list does not verify.
         """
-        tag = verify_tag_proof(key, self.grant_id, identifier, self.tag_proof)
+        tag = get_proven_tag(key, self.grant_id, identifier, self.tag_proof)
         if tag is None or self.access_list.key != self.grant_id + tag:
             raise ProofMismatch("access log", "the tag does not belong to this person")
         self.access_list.check(root)
@@ -295,7 +295,7 @@ class VerifiableAccessLog(Format, frozen=True):
         """The public tag keys of the covered grants, by grant id and epoch."""
         return parse_tag_keys(self.covered)
 
-    def check(
+    def evaluate(
         self,
         view: View,
         provider: str,

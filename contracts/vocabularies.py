@@ -237,7 +237,7 @@ SUBJECT_ACCESS_TERMS = ("dpv:RightsFulfilment", "dpv:LegalObligation")
 """The purpose and legal basis of a data subject access request, valid in every vocabulary."""
 
 
-def check_terms(view: View, *, purpose: str, legal_basis: str) -> Refusal | None:
+def find_vocabulary_refusal(view: View, *, purpose: str, legal_basis: str) -> Refusal | None:
     """Return a refusal unless the purpose and the legal basis are in the current vocabulary."""
     if (purpose, legal_basis) == SUBJECT_ACCESS_TERMS:
         return None

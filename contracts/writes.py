@@ -170,7 +170,7 @@ def record_request(context: Context, body: WriteRequest) -> Refusal | None:
     grant = get_grant(state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = _check_parties(context, grant, body) or find_grant_refusal(
+    refusal = _find_parties_refusal(context, grant, body) or find_grant_refusal(
         state, grant, time_ms=context.time_ms
     )
     if refusal is not None:
@@ -192,7 +192,7 @@ def record_request(context: Context, body: WriteRequest) -> Refusal | None:
     return None
 
 
-def _check_parties(context: Context, grant: Grant, body: WriteRequest) -> Refusal | None:
+def _find_parties_refusal(context: Context, grant: Grant, body: WriteRequest) -> Refusal | None:
     if grant.request.provider != context.department:
         return Refusal("not-the-provider", f"{grant.request.provider} provides this service")
     if grant.consumer != body.consumer:

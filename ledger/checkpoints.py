@@ -23,7 +23,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import CertificateRefused, Malformed, ProofMismatch
 from ledger.notes import COSIGNATURE_TYPE, Note, NoteSignature, key_id
 from ledger.proofs import roots_from_consistency
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.types import HASH_BYTES, Hash, Natural, NodeId, Positive, Signature, TreeSize
 
 ORIGIN_PREFIX = "concordat/"
@@ -110,10 +110,10 @@ def cosignature_message(checkpoint: Checkpoint, timestamp_s: int) -> bytes:
     return f"cosignature/v1\ntime {timestamp_s}\n".encode("ascii") + checkpoint.body()
 
 
-def check_cosignature(checkpoint: Checkpoint, cosignature: Cosignature) -> bool:
+def is_valid_cosignature(checkpoint: Checkpoint, cosignature: Cosignature) -> bool:
     """Return True if the cosignature is the specified node's valid signature on the checkpoint."""
     message = cosignature_message(checkpoint, cosignature.timestamp_s)
-    return verify(cosignature.node_id, message, cosignature.signature)
+    return is_valid_signature(cosignature.node_id, message, cosignature.signature)
 
 
 def cosigner_name(ledger_id: bytes, node_id: NodeId) -> str:
@@ -355,7 +355,7 @@ def check_certificate(
         certificate, ledger_id=ledger_id, voter_sets=voter_sets, byzantine_voters=byzantine_voters
     )
     for cosignature in certificate.signers:
-        if not check_cosignature(certificate.checkpoint, cosignature):
+        if not is_valid_cosignature(certificate.checkpoint, cosignature):
             raise CertificateRefused(
                 "certificate", f"the signature of {cosignature.node_id.hex()[:16]}… is invalid"
             )

@@ -426,9 +426,9 @@ def _build_validator(info: inspect.Type) -> _Validator | None:
             validators = [find for find in map(_build_validator, info.types) if find is not None]
             if len(validators) == 1 and len(info.types) == 2 and info.includes_none:
                 return _optional_validator(validators[0])
-            return _validate_all_strings if validators else None
+            return _find_string_error if validators else None
         case _:
-            return _validate_all_strings
+            return _find_string_error
 
 
 _PLAIN = re.compile(r"\\A(?:[^\W_]|[_\[\]{}),?:*+-]|\((?:\?:|(?!\?))|\\\.)*\\Z", re.ASCII)
@@ -486,7 +486,7 @@ def _tuple_validator(inner: _Validator | None) -> _Validator | None:
     return find
 
 
-def _validate_all_strings(value: object) -> str | None:
+def _find_string_error(value: object) -> str | None:
     """Return the error of the first invalid string in a value. The format bounds the recursion."""
     if isinstance(value, str):
         return text_error(value)
@@ -499,7 +499,7 @@ def _validate_all_strings(value: object) -> str | None:
     for part in parts:
         if type(part) is bytes or type(part) is int:
             continue
-        error_message = _validate_all_strings(part)
+        error_message = _find_string_error(part)
         if error_message is not None:
             return error_message
     return None

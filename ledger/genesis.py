@@ -28,7 +28,7 @@ from msgspec import Meta
 from ledger.checkpoints import Certificate
 from ledger.codec import Decoder, Format, check_file_kind
 from ledger.errors import BadSignature, ConflictingGenesis, Malformed, SignatureMissing
-from ledger.signatures import SigningKey, verify
+from ledger.signatures import SigningKey, is_valid_signature
 from ledger.statements import enrolment_statement, genesis_statement
 from ledger.text_files import normalize_text
 from ledger.translations import Translations, check_order
@@ -481,7 +481,7 @@ class GenesisFile:
                     "genesis", f"{entry.department} signed twice or with a key it has not enrolled"
                 )
             seen.add(entry.department)
-            if not verify(entry.key, statement, entry.signature):
+            if not is_valid_signature(entry.key, statement, entry.signature):
                 raise BadSignature("genesis", f"the signature of {entry.department} is invalid")
 
 
@@ -525,7 +525,7 @@ class EnrolmentFile:
             raise BadSignature("enrolment", f"{len(keys)} keys but {len(self.signatures)} signed")
         statement = enrolment_statement(self.enrolment.ledger_id, self.enrolment_bytes)
         for key, signature in zip(keys, self.signatures, strict=True):
-            if not verify(key, statement, signature):
+            if not is_valid_signature(key, statement, signature):
                 raise BadSignature("enrolment", f"key {key.hex()[:16]}… did not sign it")
 
 

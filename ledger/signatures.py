@@ -7,8 +7,8 @@ are those of libsodium, plus a check at enrolment:
 1. S < L (RFC 8032 §5.1.7 step 1).
 2. The key A and the point R are canonically encoded.
 3. R is not of low order, which includes the identity.
-4. A is of prime order. `check_public_key` checks this when a key is enrolled. `verify` rejects
-   only keys of low order, so its result is meaningful only for an enrolled key.
+4. A is of prime order. `check_public_key` checks this when a key is enrolled. `is_valid_signature`
+   rejects only keys of low order, so its result is meaningful only for an enrolled key.
 5. The cofactorless equation holds: the encoding of S·B − k·A equals R byte for byte.
 
 With A of prime order, rules 1, 2 and 5 exclude every mixed-order R, so a library that uses the
@@ -32,7 +32,7 @@ KEY_CACHE_SIZE = 4_096
 """Size of the cache of key validity checks. Verifying a proof checks every key in a genesis."""
 
 
-def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
+def is_valid_signature(public_key: bytes, message: bytes, signature: bytes) -> bool:
     """Return True if `signature` (64 bytes) over `message` is valid for `public_key` (32 bytes)."""
     if len(public_key) != PUBLIC_KEY_BYTES or len(signature) != SIGNATURE_BYTES:
         return False
@@ -146,7 +146,7 @@ def self_test() -> None:
         raise SignatureRuleViolated("cryptographic library", "it accepts keys of mixed order")
     for vector in _VECTORS:
         key, signature = bytes.fromhex(vector.public_key), bytes.fromhex(vector.signature)
-        if verify(key, vector.message, signature) is not vector.valid:
+        if is_valid_signature(key, vector.message, signature) is not vector.valid:
             raise SignatureRuleViolated(
                 "cryptographic library", f"it fails the test vector: {vector.why}"
             )

@@ -90,7 +90,7 @@ def output_of(proof: bytes) -> bytes:
     return _output(proof[:32])
 
 
-def verify_proof(public_key: bytes, message: bytes, proof: bytes) -> bytes | None:
+def get_proven_output(public_key: bytes, message: bytes, proof: bytes) -> bytes | None:
     """Verify a proof. Returns the output (64 bytes), or None if the proof or key is invalid."""
     point, challenge, response = proof[:32], proof[32:48], proof[48:]
     if len(proof) != PROOF_BYTES or int.from_bytes(response, "little") >= _ORDER:

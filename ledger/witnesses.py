@@ -23,7 +23,7 @@ from ledger.notes import (
     signature_lines,
     verifier_key,
 )
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 
 PUBLIC_KEY_BYTES = {ED25519_TYPE: 32, COSIGNATURE_TYPE: 32}
 """Length of a public key, by signature type."""
@@ -109,4 +109,6 @@ def is_valid_cosignature(line: NoteSignature, text: bytes, key: VerifierKey) -> 
         return False
     timestamp_s = int.from_bytes(line.signature[:TIMESTAMP_BYTES], "big")
     message = f"cosignature/v1\ntime {timestamp_s}\n".encode("ascii") + text
-    return timestamp_s < 2**63 and verify(key.public_key, message, line.signature[TIMESTAMP_BYTES:])
+    return timestamp_s < 2**63 and is_valid_signature(
+        key.public_key, message, line.signature[TIMESTAMP_BYTES:]
+    )

@@ -311,7 +311,7 @@ class SubjectAudit:
         if self._may_have_expired_since_sync(log):
             return [f"it left out accesses that may have expired ({_SYNC_REMEDY})"]
         index = get_index(self._view, provider, period.number, until_ms)
-        is_exhaustive = log.check(
+        is_exhaustive = log.evaluate(
             self._view, provider, [self._identifier], index, dataset=self._searched_dataset
         )
         assert index is not None, "the log was verified"

@@ -52,7 +52,7 @@ from contracts.ledger_reader import (
 from contracts.limits import round_up_count
 from contracts.registry import decode_body
 from contracts.services import parse_call
-from contracts.subjects import verify_tag_proof
+from contracts.subjects import get_proven_tag
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import Malformed
@@ -261,7 +261,7 @@ def recount(
         entry.has_opening = True
         grant_id = entry.location.grant_id
         tags = first_seen.setdefault((grant_id, entry.line.subjects_epoch), {})
-        _check_opening(first_ledger_id, result, counts[grant_id], entry, opening, tags)
+        _audit_opening(first_ledger_id, result, counts[grant_id], entry, opening, tags)
     by_epoch: dict[tuple[bytes, int], list[_TrackedReceipt]] = {}
     for tracked in receipts:
         by_epoch.setdefault((tracked.location.grant_id, tracked.line.subjects_epoch), []).append(
@@ -270,7 +270,7 @@ def recount(
     by_period: Counter[tuple[bytes, int | None]] = Counter()
     for (grant_id, epoch), epoch_receipts in by_epoch.items():
         first_sequences = sorted(first_seen.get((grant_id, epoch), {}).values())
-        _check_limits(result, counts[grant_id], epoch_receipts, first_sequences)
+        _audit_limits(result, counts[grant_id], epoch_receipts, first_sequences)
         period = grants.get_key_period(grant_id, epoch)
         by_period[grant_id, period] += len(first_sequences)
         counts[grant_id].subjects = max(counts[grant_id].subjects, by_period[grant_id, period])
@@ -368,7 +368,7 @@ def _iter_unreleased(
                     yield line.grant_id, void.exchange_id
 
 
-def _check_opening(
+def _audit_opening(
     first_ledger_id: bytes,
     result: Recount,
     counts: GrantCounts,
@@ -401,7 +401,7 @@ def _check_opening(
     elif entry.description is None:
         result.undescribed += 1
     else:
-        _check_named_subjects(result, counts, entry, opening.request, entry.description, distinct)
+        _audit_named_subjects(result, counts, entry, opening.request, entry.description, distinct)
 
 
 class _Access(NamedTuple):
@@ -448,7 +448,7 @@ def _read_external_exchange(
     return _Access(mode, named, has_further_persons=False)
 
 
-def _check_named_subjects(
+def _audit_named_subjects(
     result: Recount,
     counts: GrantCounts,
     entry: _TrackedReceipt,
@@ -470,7 +470,7 @@ def _check_named_subjects(
         _add_violation(result, counts, entry, "mode-misreported", detail)
     if not named:
         return
-    allowed = _verify_named_tags(entry, request, named)
+    allowed = _list_proven_tags(entry, request, named)
     extra, omitted = len(tags - allowed), len(named) - len(tags & allowed)
     if extra and not has_further_persons:
         _add_violation(result, counts, entry, "subjects-outside-query", f"{extra} of {len(tags)}")
@@ -478,14 +478,14 @@ def _check_named_subjects(
         _add_violation(result, counts, entry, "subjects-omitted", f"{omitted} of {len(named)}")
 
 
-def _verify_named_tags(
+def _list_proven_tags(
     entry: _TrackedReceipt, request: RequestOpening, named: frozenset[str]
 ) -> set[bytes | None]:
     """Return the tags of the named subjects for which the opening has a valid proof."""
     if entry.tag_key is None:
         return set()
     return {
-        verify_tag_proof(
+        get_proven_tag(
             entry.tag_key, entry.location.grant_id, subject, bytes.fromhex(request.proofs[subject])
         )
         for subject in named & request.proofs.keys()
@@ -499,7 +499,7 @@ def _commit_to_request(first_ledger_id: bytes, request: RequestOpening) -> bytes
     return commitment(first_ledger_id, role="request", blinding=blinding, content=content)
 
 
-def _check_limits(
+def _audit_limits(
     result: Recount,
     counts: GrantCounts,
     epoch_receipts: list[_TrackedReceipt],

@@ -23,7 +23,7 @@ from contracts.registry import decode_body
 from ledger.errors import BadSignature, LedgerError, Malformed
 from ledger.genesis import EnrolmentFile, GenesisFile, open_enrolment
 from ledger.records import Record, parse_leaf
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.store_keys import KeyValueReader
 from ledger.types import NodeId
 
@@ -177,7 +177,7 @@ def _check_author(record: Record, department_name: str, genesis: GenesisFile) ->
         header.ledger_id != genesis.ledger_id
         or header.department != department_name
         or header.key not in keys
-        or not verify(header.key, record.statement(), record.signature)
+        or not is_valid_signature(header.key, record.statement(), record.signature)
     ):
         raise BadSignature(
             "admission", f"{department_name} did not sign it with a key from the genesis"

@@ -31,7 +31,7 @@ from audit.evidence.statements import (
 )
 from audit.leaves import compute_roots
 from ledger.checkpoints import are_conflicting
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.store_keys import KeyValueReader
 from ledger.types import NodeId
 
@@ -91,13 +91,15 @@ Equivocation = CheckpointPair | ProposalPair
 
 
 def is_proven(
-    equivocation: Equivocation, signatory: Signatory, check: SignatureVerifier = verify
+    equivocation: Equivocation,
+    signatory: Signatory,
+    is_valid_signature: SignatureVerifier = is_valid_signature,
 ) -> bool:
     """Return True if the statements conflict and both signatures are valid."""
     return (
         equivocation.is_conflicting()
-        and equivocation.one.is_valid(signatory, check)
-        and equivocation.other.is_valid(signatory, check)
+        and equivocation.one.is_valid(signatory, is_valid_signature)
+        and equivocation.other.is_valid(signatory, is_valid_signature)
     )
 
 
@@ -107,7 +109,7 @@ def find_equivocations(
     stores: Sequence[KeyValueReader],
     *,
     extra: Statements | None = None,
-    check: SignatureVerifier = verify,
+    is_valid_signature: SignatureVerifier = is_valid_signature,
 ) -> tuple[Equivocation, ...]:
     """Find equivocations, at most one of each kind per node, ordered by node id.
 
@@ -122,7 +124,7 @@ def find_equivocations(
     roots = [compute_roots(store, sizes) for store in stores] if sizes else []
 
     def valid(statement: CheckpointSignature | ProposalSignature) -> bool:
-        return statement.is_valid(signatories[statement.node_id], check)
+        return statement.is_valid(signatories[statement.node_id], is_valid_signature)
 
     accused: list[Equivocation] = []
     for node_id in sorted(checkpoints.keys() | proposals.keys()):
@@ -133,7 +135,7 @@ def find_equivocations(
         proposal_pair = _find_proposal_equivocation(proposals.get(node_id, []), valid)
         accused += [proposal_pair] if proposal_pair is not None else []
     assert all(
-        is_proven(equivocation, signatories[equivocation.node_id], check)
+        is_proven(equivocation, signatories[equivocation.node_id], is_valid_signature)
         for equivocation in accused
     )
     return tuple(accused)

@@ -19,7 +19,7 @@ from audit.leaves import (
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader
-from ledger.checkpoints import Checkpoint, Cosignature, check_cosignature, signatures_needed
+from ledger.checkpoints import Checkpoint, Cosignature, is_valid_cosignature, signatures_needed
 from ledger.store_keys import KeyValueReader
 from ledger.tree import CompactRange, NodeReader, consistency_proof, leaf_hash
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
@@ -115,7 +115,7 @@ def is_signed_by(
     byzantine_voters: int,
 ) -> bool:
     """Return whether a quorum of `voters` signed a checkpoint. Other signers are ignored."""
-    signers = {each.node_id for each in cosignatures if check_cosignature(checkpoint, each)}
+    signers = {each.node_id for each in cosignatures if is_valid_cosignature(checkpoint, each)}
     needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
     return len(signers.intersection(voters)) >= needed
 

@@ -45,7 +45,7 @@ PROPOSALS_MAX = 20_000
 
 
 class SignatureVerifier(Protocol):
-    """The signature of `ledger.signatures.verify`, and of the simulator's substitute for it."""
+    """The type of `ledger.signatures.is_valid_signature`, and of the simulator's substitute."""
 
     def __call__(self, public_key: bytes, message: bytes, signature: bytes, /) -> bool:
         """Return True if `signature` is valid for `message` under `public_key`."""
@@ -98,11 +98,11 @@ class CheckpointSignature:
         """Return the key for the canonical order: tree size, then height, then root."""
         return self.checkpoint.tree_size, self.checkpoint.height, self.checkpoint.root
 
-    def is_valid(self, signatory: Signatory, check: SignatureVerifier) -> bool:
+    def is_valid(self, signatory: Signatory, is_valid_signature: SignatureVerifier) -> bool:
         """Return True if the signature is valid."""
         del signatory  # the node id is itself the public checkpoint key
         message = cosignature_message(self.checkpoint, self.cosignature.timestamp_s)
-        return check(self.node_id, message, self.cosignature.signature)
+        return is_valid_signature(self.node_id, message, self.cosignature.signature)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,9 +138,9 @@ class ProposalSignature:
         """The proposed entry's hash."""
         return sha256(self.statement).digest()
 
-    def is_valid(self, signatory: Signatory, check: SignatureVerifier) -> bool:
+    def is_valid(self, signatory: Signatory, is_valid_signature: SignatureVerifier) -> bool:
         """Return True if the signature is valid."""
-        return check(signatory.proposal_key, self.statement, self.signature)
+        return is_valid_signature(signatory.proposal_key, self.statement, self.signature)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from audit.sources.mirror_source import MirrorSource, MirrorStatus, ProgressCall
 from audit.sql.database import Database, QueryError
 from audit.sql.derived_tables import UPDATE_STATEMENTS
 from audit.sql.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
-from audit.verify.segment_reader import verify_segments
-from audit.verify.segments import parse_verified_leaves, verify_inline
+from audit.verify.segment_reader import audit_segments
+from audit.verify.segments import audit_inline, parse_verified_leaves
 from common.files import replace_file
 from contracts.ledger_reader import read_header, with_attachment
 from ledger import store_keys
@@ -156,7 +156,7 @@ def _make_stamp(path: Path, status: MirrorStatus, tree_size: int, *, is_complete
 def _read_records(ledger: KeyValueReader, first: int) -> Iterator[tuple[BlockHeader, int, Record]]:
     """Yield each record from leaf `first` on, with its block's header and its leaf index."""
     records: list[tuple[int, Record]] = []
-    segments = verify_segments(ledger, verify_inline, first=first, signatures=False, ahead=0)
+    segments = audit_segments(ledger, audit_inline, first=first, signatures=False, ahead=0)
     for segment, result in segments:
         for leaf in parse_verified_leaves(segment, result):
             assert leaf.parsed is not None, "the mirror has only verified leaves"

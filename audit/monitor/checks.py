@@ -47,7 +47,7 @@ _DERIVED_TABLES = ("progress", "definitions", "clock_skews", "items", "incomplet
 def list_findings(mirror: Mirror, *, include_acknowledged: bool = False) -> list[MonitorFinding]:
     """Check a mirror's new blocks, and return its findings, newest first. Raises MirrorError."""
     with FindingStore.open(mirror.path) as store:
-        findings = LedgerChecker(store).check(mirror)
+        findings = LedgerChecker(store).audit(mirror)
     return [finding for finding in findings if include_acknowledged or finding.note is None]
 
 
@@ -60,7 +60,7 @@ class LedgerChecker:
         self._db.executescript(_SCHEMA + reconciliation.SCHEMA + alerts.SCHEMA)
         self._forget_definitions()
 
-    def check(
+    def audit(
         self, mirror: Mirror, *, grace_ms: int = GRACE_MS, skew_ms: int = SKEW_TOLERANCE_MS
     ) -> list[MonitorFinding]:
         """Check the new blocks, and return all findings with their notes, newest first.
@@ -72,7 +72,7 @@ class LedgerChecker:
         is_done = False
         while not is_done:
             with self._store.transaction():
-                is_done = self._check_batch(mirror)
+                is_done = self._audit_batch(mirror)
         unmatched = self._reconciler.list_unmatched(mirror.status.time_ms, grace_ms)
         rows = self._db.execute("SELECT finding FROM clock_skews WHERE skew_ms > ?", (skew_ms,))
         skews = [msgspec.json.decode(data, type=MonitorFinding) for (data,) in rows]
@@ -107,7 +107,7 @@ class LedgerChecker:
             self._define(index, _read_record(mirror, index, leaf))
         return tree_size, height
 
-    def _check_batch(self, mirror: Mirror) -> bool:
+    def _audit_batch(self, mirror: Mirror) -> bool:
         """Check the next blocks. Return True if there were none."""
         tree_size, height = self._resume(mirror)
         if tree_size >= mirror.status.tree_size:
@@ -116,7 +116,7 @@ class LedgerChecker:
         usage = alerts.AlertEvaluator(self._db, self._grants, get_working_days(_State(mirror)))
         for block, records in _iter_batch(mirror, tree_size):
             for index, record in records:
-                self._check_record(block, index, record)
+                self._audit_record(block, index, record)
                 usage.count_record(block, record)
         for finding in usage.evaluate(block.time_ms):
             self._store.put(finding)
@@ -133,7 +133,7 @@ class LedgerChecker:
         )
         return False
 
-    def _check_record(self, block: BlockHeader, index: int, record: Record) -> None:
+    def _audit_record(self, block: BlockHeader, index: int, record: Record) -> None:
         kind = record.header.kind
         if kind in _DEFINING_KINDS:
             self._db.execute("INSERT INTO definitions VALUES (?)", (index,))

@@ -81,7 +81,7 @@ class Watcher:
                 compare_with_mirror(observation, mirror)
                 self._record_failure(observation, now_ms)
             record_fork(observations, mirror, self.store, now_ms, anchor)
-            findings = [each for each in self._checker.check(mirror) if each.note is None]
+            findings = [each for each in self._checker.audit(mirror) if each.note is None]
             self.latest = Round(now_ms, mirror.status, observations, findings)
         return self.latest
 

@@ -52,7 +52,7 @@ def describe_access_log(statement: AccessLogStatement, certified: CertifiedView)
     is_log_whole = {}
     for (provider, number), log in logs.items():
         index = get_index(certified, provider, number, log.until_ms)
-        is_log_whole[provider, number] = log.check(certified, provider, identifiers, index)
+        is_log_whole[provider, number] = log.evaluate(certified, provider, identifiers, index)
     names = (entry.provider for entry in statement.providers)
     periods = AccessLogPeriods(certified, names, certified.header.time_ms)
     covered = [each for each in periods.summarize() if statement.period in (None, each.number)]

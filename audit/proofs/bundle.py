@@ -33,8 +33,8 @@ from contracts.exchanges import (
     Role,
     build_acknowledgement,
     encode_actor,
+    is_valid_opening,
     response_commitment,
-    verify_opening,
 )
 from contracts.grants import Grant, GrantRequest
 from contracts.registry import decode_body
@@ -147,7 +147,9 @@ def _verify_request_signature(
         application=receipt.application,
         digest=signed.digest,
     )
-    if not signatures.verify(signed.key, summary.statement(ledger_id), signed.signature):
+    if not signatures.is_valid_signature(
+        signed.key, summary.statement(ledger_id), signed.signature
+    ):
         raise mismatch
 
 
@@ -255,7 +257,7 @@ def _verify_openings(
 ) -> dict[str, Any]:
     def verify(value: bytes | None, role: Role, blinding: bytes, content: bytes) -> None:
         _require(
-            verify_opening(
+            is_valid_opening(
                 value or b"", first_ledger_id, role=role, blinding=blinding, content=content
             )
         )

@@ -14,7 +14,7 @@ from ledger.checkpoints import Checkpoint
 from ledger.errors import BadSignature
 from ledger.proofs import check_inclusion
 from ledger.records import Record, parse_leaf
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.tree import EMPTY_LIST, ListHead, hashes_of, leaf_hash, parse_list_head
 from ledger.types import LeafIndex, TreeSize
 
@@ -123,7 +123,7 @@ def verify_signed_inclusion(
         root=checkpoint.root,
     )
     record = parse_leaf(part.leaf)
-    if not verify(record.header.key, record.statement(), record.signature):
+    if not is_valid_signature(record.header.key, record.statement(), record.signature):
         raise BadSignature("record", f"{record.header.department} did not sign it")
     if record.header.ledger_id not in ledger_ids:
         raise InvalidProof("record", "it belongs to a different ledger")

@@ -84,7 +84,7 @@ class CertificatesResult:
     findings: list[Finding] = field(default_factory=list)
 
 
-def verify_certificates(
+def audit_certificates(
     stored: Iterator[tuple[bytes, bytes]],
     *,
     ledger_id: bytes,

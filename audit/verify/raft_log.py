@@ -15,7 +15,7 @@ from contracts.state import View
 from ledger import store_keys
 from ledger.blocks import ConfigChange, parse_block_header, parse_entry
 from ledger.errors import Malformed
-from ledger.signatures import verify as verify_signature
+from ledger.signatures import is_valid_signature
 from ledger.statements import entry_hash, proposal_statement
 from ledger.store_keys import KeyValueReader, prefix_end
 from ledger.types import Height
@@ -50,7 +50,7 @@ class RaftLogVerifier:
         self._get_tree_head = get_tree_head
         self._add_finding = add_finding
 
-    def verify(self) -> str | None:
+    def audit(self) -> str | None:
         """Verify the log, and return a one-line summary, or None if the hash chain is broken."""
         previous_hash, next_index = self._get_log_start()
         first = next_index
@@ -59,7 +59,7 @@ class RaftLogVerifier:
             if key != store_keys.entry_key(next_index):
                 self._add_finding("entry-invalid", location, "the log has a gap")
                 return None
-            digest = self._verify_entry(location, next_index, value, previous_hash)
+            digest = self._audit_entry(location, next_index, value, previous_hash)
             if digest is None:
                 return None
             previous_hash = digest
@@ -68,7 +68,7 @@ class RaftLogVerifier:
             self._add_finding(
                 "entry-invalid", f"Raft entry {next_index}", "the log ends before the last block"
             )
-        self._verify_own_signatures()
+        self._audit_own_signatures()
         summary = f"{next_index - first} entries signed by their leaders"
         return summary if first == 1 else f"{summary}, starting at index {first}"
 
@@ -101,7 +101,7 @@ class RaftLogVerifier:
         except Malformed:
             return None
 
-    def _verify_entry(
+    def _audit_entry(
         self, location: str, index: int, value: bytes, previous_hash: bytes
     ) -> bytes | None:
         """Verify an entry, and return its hash, or None if it breaks the hash chain."""
@@ -128,7 +128,7 @@ class RaftLogVerifier:
         if (
             proposer_node is None
             or proposer_node.since_height >= index
-            or not verify_signature(proposer_node.description.proposal_key, statement, signature)
+            or not is_valid_signature(proposer_node.description.proposal_key, statement, signature)
         ):
             self._add_finding("entry-invalid", location, "its proposer did not sign it")
         if index <= self._tip_height and self._get_block_entry_hash(index) != digest:
@@ -149,7 +149,7 @@ class RaftLogVerifier:
             )
         return digest
 
-    def _verify_own_signatures(self) -> None:
+    def _audit_own_signatures(self) -> None:
         for key, value in self._source.scan(
             store_keys.OWN_SIGNATURE, prefix_end(store_keys.OWN_SIGNATURE)
         ):

@@ -12,8 +12,8 @@ from audit.verify.segments import (
     Segment,
     SegmentResult,
     SegmentSubmitter,
+    audit_inline,
     parse_verified_leaves,
-    verify_inline,
 )
 from ledger import store_keys
 from ledger.store_keys import KeyValueReader
@@ -33,7 +33,7 @@ _ATTACHED_END = store_keys.prefix_end(store_keys.ATTACHED)
 _EXHAUSTED = (_ATTACHED_END, b"")
 
 
-def verify_segments(
+def audit_segments(
     source: KeyValueReader,
     submit: SegmentSubmitter,
     *,
@@ -72,7 +72,7 @@ def read_leaves(source: KeyValueReader) -> Iterator[Leaf]:
     Raises:
         SourceUnreadable: The source failed.
     """
-    for segment, verification in verify_segments(source, verify_inline, signatures=False, ahead=0):
+    for segment, verification in audit_segments(source, audit_inline, signatures=False, ahead=0):
         yield from parse_verified_leaves(segment, verification)
 
 

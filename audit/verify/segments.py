@@ -1,6 +1,6 @@
 """Stateless verification of ledger segments, which can run in parallel on any machine.
 
-A segment is a run of consecutive leaves with their attachments. `verify_segment` checks canonical
+A segment is a run of consecutive leaves with their attachments. `audit_segment` checks canonical
 encoding, authors' signatures, and attachments against their headers and receipt lines. It also
 hashes the leaves and records. None of this needs the ledger's state; the contracts, which do, run
 sequentially afterwards.
@@ -19,7 +19,7 @@ from contracts.state_machine import find_attachment_error
 from ledger.blocks import BlockHeader, parse_any_leaf, reread_leaf
 from ledger.errors import Malformed
 from ledger.records import Record, record_of_leaf, reread_record
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.types import HASH_BYTES
 
 
@@ -83,7 +83,7 @@ _SEGMENT_DECODER = msgspec.msgpack.Decoder(Segment)
 _RESULT_DECODER = msgspec.msgpack.Decoder(SegmentResult)
 
 
-def verify_segment(segment: Segment) -> SegmentResult:
+def audit_segment(segment: Segment) -> SegmentResult:
     """Run all checks on a segment that do not depend on the rest of the ledger."""
     hashes: list[bytes] = []
     record_ids: list[bytes] = []
@@ -97,7 +97,7 @@ def verify_segment(segment: Segment) -> SegmentResult:
             else:
                 record = record_of_leaf(parsed, data)
                 record_ids.append(record.record_id)
-                if segment.check_signatures and not verify(
+                if segment.check_signatures and not is_valid_signature(
                     record.header.key, record.statement(), record.signature
                 ):
                     bad_signatures.append(offset)
@@ -114,15 +114,15 @@ def verify_segment(segment: Segment) -> SegmentResult:
     )
 
 
-def verify_inline(segment: Segment) -> Callable[[], SegmentResult]:
+def audit_inline(segment: Segment) -> Callable[[], SegmentResult]:
     """Verify a segment synchronously. This is the simplest `SegmentSubmitter`."""
-    result = verify_segment(segment)
+    result = audit_segment(segment)
     return lambda: result
 
 
-def verify_encoded_segment(data: bytes) -> bytes:
-    """Run `verify_segment` in a worker, on the output of `encode_segment`."""
-    return _ENCODER.encode(verify_segment(_SEGMENT_DECODER.decode(data)))
+def audit_encoded_segment(data: bytes) -> bytes:
+    """Run `audit_segment` in a worker, on the output of `encode_segment`."""
+    return _ENCODER.encode(audit_segment(_SEGMENT_DECODER.decode(data)))
 
 
 def encode_segment(segment: Segment) -> bytes:
@@ -131,7 +131,7 @@ def encode_segment(segment: Segment) -> bytes:
 
 
 def decode_result(data: bytes) -> SegmentResult:
-    """Decode the output of `verify_encoded_segment`."""
+    """Decode the output of `audit_encoded_segment`."""
     return _RESULT_DECODER.decode(data)
 
 

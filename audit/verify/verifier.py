@@ -26,14 +26,14 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from audit.leaves import read_ledger_id
-from audit.verify.certificates import VoterHistory, verify_certificates
+from audit.verify.certificates import VoterHistory, audit_certificates
 from audit.verify.findings import Finding
 from audit.verify.key_names import KEY_KINDS, describe_key
 from audit.verify.raft_log import RaftLogVerifier
 from audit.verify.replay import Replay
 from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, TREE_HEAD, Progress, read_progress
-from audit.verify.segment_reader import verify_segments
-from audit.verify.segments import Leaf, SegmentSubmitter, parse_verified_leaves, verify_inline
+from audit.verify.segment_reader import audit_segments
+from audit.verify.segments import Leaf, SegmentSubmitter, audit_inline, parse_verified_leaves
 from audit.verify.spill import ScratchStore, ScratchTable
 from contracts.consortium import check_genesis, get_node, next_config_change
 from contracts.state_machine import Candidate, successor_tip, tip_after
@@ -41,7 +41,7 @@ from contracts.successor_ledger import check_predecessor_end
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import ENTRY_RECORDS_MAX, BlockHeader, ConfigChange
-from ledger.checkpoints import Certificate, Checkpoint, Cosignature, check_cosignature
+from ledger.checkpoints import Certificate, Checkpoint, Cosignature, is_valid_cosignature
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record
@@ -194,7 +194,7 @@ class Verifier:
         genesis: GenesisFile,
         source: LedgerSource,
         *,
-        submit: SegmentSubmitter = verify_inline,
+        submit: SegmentSubmitter = audit_inline,
         level: Level = "full",
         trusted_checkpoint: Checkpoint | None = None,
         scratch: ScratchStore | None = None,
@@ -252,7 +252,7 @@ class Verifier:
         """
         with suppress(_Abort):
             self._start()
-            self._verify_blocks(stop)
+            self._audit_blocks(stop)
             self._flush()
         return self._tip.tree_size
 
@@ -260,12 +260,12 @@ class Verifier:
         """Run all steps in order."""
         try:
             self._start()
-            self._verify_ledger()
+            self._audit_ledger()
             if self._source.is_full_store and self._level == "full":
-                self._verify_store()
-                self._verify_raft_log()
-            self._verify_certificates()
-            self._verify_consistency()
+                self._audit_store()
+                self._audit_raft_log()
+            self._audit_certificates()
+            self._audit_consistency()
             self.result.is_finished = True
             if self._is_incremental and self.result.is_valid:
                 self._flush()
@@ -290,13 +290,13 @@ class Verifier:
     def _start(self) -> None:
         if not self._has_started:
             self._has_started = True
-            self._verify_genesis()
-            self._verify_files()
+            self._audit_genesis()
+            self._audit_files()
             self._resume()
 
     # Steps 1 and 2.
 
-    def _verify_genesis(self) -> None:
+    def _audit_genesis(self) -> None:
         try:
             self._genesis.check()
             for file in self._genesis.lineage:
@@ -315,7 +315,7 @@ class Verifier:
             )
         )
 
-    def _verify_files(self) -> None:
+    def _audit_files(self) -> None:
         if not self._source.is_full_store:
             if read_ledger_id(self._source) not in (None, self._first_genesis.ledger_id):
                 self._add_finding("ledger-mismatch", "block 1", "it has a different genesis")
@@ -337,10 +337,10 @@ class Verifier:
 
     # Steps 3 to 5.
 
-    def _verify_blocks(self, stop: int | None) -> list[Leaf]:
+    def _audit_blocks(self, stop: int | None) -> list[Leaf]:
         """Verify the next blocks, and return the leaves that follow the last complete one."""
         check_records = self._level != "structure"
-        segments = verify_segments(
+        segments = audit_segments(
             self._source,
             self._submit,
             first=self._tip.tree_size,
@@ -363,7 +363,7 @@ class Verifier:
                     self._add_finding("incomplete-block", f"leaf {self._tip.tree_size}", detail)
                     raise _Abort
                 if isinstance(leaf.parsed, BlockHeader):
-                    self._verify_block(block, leaf.parsed)
+                    self._audit_block(block, leaf.parsed)
                     block = []
                     tables = (self._replay, self._tree_heads, self._missing)
                     if any(table.is_full for table in tables):
@@ -371,8 +371,8 @@ class Verifier:
             self._report_progress("ledger", segment.first + len(segment.leaves))
         return block
 
-    def _verify_ledger(self) -> None:
-        if block := self._verify_blocks(None):
+    def _audit_ledger(self) -> None:
+        if block := self._audit_blocks(None):
             self.result.records += len(block)
             location = f"leaf {self._tip.tree_size}"
             self._add_finding(
@@ -450,7 +450,7 @@ class Verifier:
         if self._level == "full":
             result.steps["contracts"] = f"replayed; state root {tip.state_root.hex()[:16]}…"
 
-    def _verify_block(self, leaves: list[Leaf], header: BlockHeader) -> None:
+    def _audit_block(self, leaves: list[Leaf], header: BlockHeader) -> None:
         """Verify a block's signatures, its links and, at the full level, its execution.
 
         Args:
@@ -474,7 +474,7 @@ class Verifier:
                     f"leaf {leaf.index}",
                     f"attributed to {record.header.department}",
                 )
-        self._verify_links(location, header_leaf.index - len(records), header, len(records))
+        self._audit_links(location, header_leaf.index - len(records), header, len(records))
         if self._level == "full":
             candidates = [
                 Candidate(record, "", leaf.signature_valid, leaf.leaf_hash)
@@ -537,7 +537,7 @@ class Verifier:
             for key, value in replayed.derived:
                 self._compare_key(key, value, location)
 
-    def _verify_links(
+    def _audit_links(
         self, location: str, first_leaf_index: int, header: BlockHeader, record_count: int
     ) -> None:
         tip = self._tip
@@ -577,7 +577,7 @@ class Verifier:
                 "value-mismatch", f"{location}, {describe_key(key)}", "the stored value differs"
             )
 
-    def _verify_store(self) -> None:
+    def _audit_store(self) -> None:
         for prefix in _DERIVED_PREFIXES:
             count = sum(1 for _ in self._source.scan(prefix, prefix_end(prefix)))
             expected = self._replay.key_counts.get(prefix, 0)
@@ -644,7 +644,7 @@ class Verifier:
 
     # Step 7.
 
-    def _verify_raft_log(self) -> None:
+    def _audit_raft_log(self) -> None:
         log = RaftLogVerifier(
             self._source,
             self._genesis.ledger_id,
@@ -655,13 +655,13 @@ class Verifier:
             get_tree_head=self._get_tree_head,
             add_finding=partial(self._add_finding, step="raft-log"),
         )
-        summary = log.verify()
+        summary = log.audit()
         if summary is not None:
             self.result.steps["raft-log"] = summary
 
     # Steps 8 and 9.
 
-    def _verify_certificates(self) -> None:
+    def _audit_certificates(self) -> None:
         count = changes = 0
         newest: Certificate | None = None
         for genesis, history, last_height in (
@@ -671,7 +671,7 @@ class Verifier:
             verified_height = max(genesis.genesis.height, self._certified_height)
             if last_height <= self._certified_height:
                 continue
-            result = verify_certificates(
+            result = audit_certificates(
                 self._source.scan(
                     store_keys.certificate_key(Height(verified_height + 1)),
                     store_keys.certificate_key(Height(last_height + 1)),
@@ -706,12 +706,12 @@ class Verifier:
         departments = []
         for entry in certificate.signers:
             cosignature = Cosignature(entry.node_id, entry.timestamp_s, entry.signature)
-            assert check_cosignature(certificate.checkpoint, cosignature)
+            assert is_valid_cosignature(certificate.checkpoint, cosignature)
             node = get_node(self._replay.view(), entry.node_id)
             departments.append("?" if node is None else node.department)
         return tuple(sorted(departments))
 
-    def _verify_consistency(self) -> None:
+    def _audit_consistency(self) -> None:
         trusted = self._trusted_checkpoint
         if trusted is None:
             self.result.steps["consistency"] = (

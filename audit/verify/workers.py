@@ -1,6 +1,6 @@
 """Parallel verification of segments, in local processes or on a Dask cluster.
 
-Both submit `audit.verify.segments.verify_encoded_segment` to a `concurrent.futures.Executor`, so
+Both submit `audit.verify.segments.audit_encoded_segment` to a `concurrent.futures.Executor`, so
 their results are identical. Segments are sent as bytes; results are about a hundred times smaller.
 """
 
@@ -27,10 +27,10 @@ from typing import Any
 from audit.verify.segments import (
     Segment,
     SegmentResult,
+    audit_encoded_segment,
+    audit_inline,
     decode_result,
     encode_segment,
-    verify_encoded_segment,
-    verify_inline,
 )
 
 INLINE_SEGMENTS = 4
@@ -72,11 +72,11 @@ def _count_cores() -> int:
     return os.cpu_count() or 1
 
 
-def _verify_with_release(release: str, segment: bytes) -> bytes:
+def _audit_with_release(release: str, segment: bytes) -> bytes:
     """Verify a segment on a Dask worker. Workers can join at any time, so each task checks."""
     if (own := version(_DISTRIBUTION)) != release:
         raise RuntimeError(f"a worker runs Concordat {own} instead of {release}")
-    return verify_encoded_segment(segment)
+    return audit_encoded_segment(segment)
 
 
 def _initialize_worker() -> None:
@@ -137,13 +137,13 @@ class LocalWorkerPool:
         """
         if self._inline_remaining:
             self._inline_remaining -= 1
-            return verify_inline(segment)
+            return audit_inline(segment)
         try:
             if self._executor is None:
                 # Not "fork": this process has threads and an open LevelDB.
                 context = multiprocessing.get_context("spawn")
                 self._executor = ProcessPoolExecutor(self._processes, context, _initialize_worker)
-            future = self._executor.submit(verify_encoded_segment, encode_segment(segment))
+            future = self._executor.submit(audit_encoded_segment, encode_segment(segment))
         except (BrokenExecutor, OSError) as error:
             raise _pool_error(error) from None
         return lambda: decode_result(self._wait(future))
@@ -232,7 +232,7 @@ class DaskCluster:
         """Start verifying a segment, and return a function that waits for the result."""
         data = encode_segment(segment)
         with self._reporting_failure():
-            future = self._executor.submit(_verify_with_release, self._release, data)
+            future = self._executor.submit(_audit_with_release, self._release, data)
         return lambda: decode_result(self._wait(future))
 
     def _wait(self, future: Future[bytes]) -> bytes:

@@ -66,12 +66,12 @@ def findings_command(
     with open_mirror(mirror_path) as mirror, FindingStore.open(mirror.path) as store:
         checker, status = LedgerChecker(store), mirror.status
         limits = {"grace_ms": 60_000 * grace_minutes, "skew_ms": 1_000 * skew_seconds}
-        findings = checker.check(mirror, **limits)
+        findings = checker.audit(mirror, **limits)
         if note:
             chosen = {_resolve_id(prefix, findings) for prefix in ids}
             for finding_id in chosen:
                 store.acknowledge(finding_id, note, time.time_ns() // 1_000_000)
-            closed = [each for each in checker.check(mirror, **limits) if each.id in chosen]
+            closed = [each for each in checker.audit(mirror, **limits) if each.id in chosen]
     if note:
         print_findings(output, closed, status)
         return

@@ -14,7 +14,7 @@ from pathlib import Path
 from shutil import rmtree
 
 from audit.sources.loader import open_ledger
-from audit.verify.segment_reader import verify_segments
+from audit.verify.segment_reader import audit_segments
 from audit.verify.segments import parse_verified_leaves
 from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records
 from audit.verify.verifier import SourceUnreadable
@@ -469,7 +469,7 @@ class _Replayer:
         """Execute the source's blocks from the chain's tip up to `last_height`."""
         records: list[Candidate] = []
         with LocalWorkerPool() as workers:
-            for segment, verified in verify_segments(
+            for segment, verified in audit_segments(
                 self._source, workers, first=chain.tip.tree_size
             ):
                 for leaf in parse_verified_leaves(segment, verified):

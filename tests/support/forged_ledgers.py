@@ -20,7 +20,7 @@ from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature
 from ledger.codec import encode
 from ledger.genesis import GenesisFile
 from ledger.records import Record
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.state_tree import StateTree
 from ledger.statements import entry_hash, proposal_statement
 from ledger.types import Height
@@ -149,7 +149,7 @@ class Branch:
             voters=voters_after(self.replay.view(), tip.voters, step),
             record_count=len(records),
         )
-        assert all(verify(r.header.key, r.statement(), r.signature) for r in records)
+        assert all(is_valid_signature(r.header.key, r.statement(), r.signature) for r in records)
         executed = self.replay.execute(header, records)
         assert not executed.block.refused, executed.block.refused
         self.values.update(executed.derived)

@@ -10,11 +10,11 @@ from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.vrf import VrfKey
 from node.replication.replica.replica import Replica, ports
 from node.replication.replica.settings import ReplicaSettings
-from node.replication.runtime.signature_pool import check_all
+from node.replication.runtime.signature_pool import run_jobs
 from node.replication.storage.leveldb import LedgerStore
 from support.factories import START_MS, InMemoryConsortium
 from support.identifiers import resident
@@ -72,7 +72,7 @@ class LedgerBuilder:
             last_batch_number=self.store.batch_number,
             clock=self.clock,
             signer=_Keys(self.consortium, self.consortium.departments[self._department_index]),
-            verify_signature=verify,
+            is_valid_signature=is_valid_signature,
             random_ticks=lambda _: 0,
             settings=self.settings,
         )
@@ -120,7 +120,7 @@ class LedgerBuilder:
                         self.store.write(effect.batch)
                         self.replica.on_persisted(effect.batch.number)
                     case ports.Verify():
-                        results = check_all(effect.jobs)
+                        results = run_jobs(effect.jobs)
                         self.replica.on_verified(effect, results)
                     case ports.RecordSettled():
                         self.outcomes[effect.record_id] = effect.outcome

@@ -72,7 +72,7 @@ class SignedProposals:
     def entry_hash(self, entry: LogEntry, previous_hash: bytes) -> bytes:
         return digest(entry.term, entry.index, previous_hash, entry.data)
 
-    def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
+    def evaluate(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
         expected = digest(entry.proposer, entry.term, entry.index, previous_hash, entry.data)
         if entry.signature != expected:
             return EntryVerdict.FORGED
@@ -83,7 +83,7 @@ class SignedProposals:
     def sign_term(self, term: int) -> bytes:
         return digest(self.node_id, b"term", term)
 
-    def check_term(self, *, voter: bytes, term: int, signature: bytes) -> bool:
+    def is_valid_term_consent(self, *, voter: bytes, term: int, signature: bytes) -> bool:
         return signature == digest(voter, b"term", term)
 
     def mac(self, *, term: int, index: int) -> bytes:

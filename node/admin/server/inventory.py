@@ -157,7 +157,7 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
             yield _warn(text, remedy)
             continue
         key_owner = consortium.department_of_key(view, hosted.signer.identity.record_key)
-        refusal = consortium.check_access_log_in_service(view, hosted.name)
+        refusal = consortium.find_access_log_refusal(view, hosted.name)
         may_add_key = refusal is None or refusal.code != "department-suspended"
         if key_owner != hosted.name and may_add_key:
             text = LocalizedText("%(who)s has not authorized this node's key", who=hosted.name)

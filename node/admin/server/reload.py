@@ -77,12 +77,12 @@ class _Reloader:
     async def watch_certificate(self) -> None:
         """Reload the certificate whenever its files change, until cancelled."""
         await run_periodically(
-            self._check_certificate,
+            self._reload_changed_certificate,
             interval_s=CERTIFICATE_POLL_INTERVAL_S,
             delay_s=CERTIFICATE_POLL_INTERVAL_S,
         )
 
-    async def _check_certificate(self) -> None:
+    async def _reload_changed_certificate(self) -> None:
         """Load changed files once they are stable: certificate and key are written separately."""
         file_version = await in_thread(self._certificate.detect_change)
         if file_version is not None and file_version == self._last_file_version:

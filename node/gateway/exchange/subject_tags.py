@@ -25,7 +25,7 @@ from cachetools import LRUCache
 
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
-from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
+from contracts.subjects import SubjectsKey, get_proven_tag, is_key_due
 from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
@@ -338,7 +338,7 @@ class TagVerifier:
         """Forget the verified tags, some of which may have expired."""
         self._cache.clear()
 
-    async def verify(
+    async def get_proven_tags(
         self, public_key: bytes, grant_id: bytes, subjects: Sequence[str], proofs: bytes
     ) -> list[bytes] | None:
         """Return the subjects' tags in order, or None if a proof is missing or invalid.
@@ -364,15 +364,15 @@ class TagVerifier:
             if tags[cache_key] is None
         }
 
-        def check() -> None:
+        def derive_tags() -> None:
             for cache_key, pair in unverified.items():
-                tags[cache_key] = verify_tag_proof(public_key, grant_id, *pair)
+                tags[cache_key] = get_proven_tag(public_key, grant_id, *pair)
 
         if len(unverified) > INLINE_PROOFS_MAX:
             async with self._thread_lock:
-                await in_thread(check)
+                await in_thread(derive_tags)
         else:
-            check()
+            derive_tags()
         for cache_key in unverified:
             tag = tags[cache_key]
             if tag is None:

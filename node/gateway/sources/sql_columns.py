@@ -379,7 +379,7 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
     if kind == "zerofilled":
         return ZeroFilled
     if kind == "non_unicode":
-        return _check_question_marks
+        return _parse_counted_text
     if kind == "long":
         return _read_large_object
     if kind == "single":
@@ -396,7 +396,7 @@ def _read_large_object(value: Any) -> Any:
         return value.read()
 
 
-def _check_question_marks(counted: str) -> str:
+def _parse_counted_text(counted: str) -> str:
     """Split what `_count_question_marks` selects, and mark the text if the server altered it."""
     count, _, text = counted.partition(":")
     is_intact = text.count("?") == int(count) and "\ufffd" not in text

@@ -16,8 +16,8 @@ import structlog
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, get_dataset, parse_dataset
 from contracts.consortium import (
-    check_access_log_in_service,
-    check_department_active,
+    find_access_log_refusal,
+    find_inactive_department_refusal,
     get_setting,
 )
 from contracts.grants import Grant, GrantApprove, GrantRequest, get_grant
@@ -71,7 +71,7 @@ class PortalGrantManager:
         portal = get_portal(view).department
         if portal is None:
             return
-        if check_access_log_in_service(view, department) is not None:
+        if find_access_log_refusal(view, department) is not None:
             return
         if get_dataset(view, department, ACCESS_LOG_DATASET) is None and self._has_personal_data():
             offer = DatasetOffer(ACCESS_LOG_DATASET, "personal", "conditional", True)
@@ -85,10 +85,10 @@ class PortalGrantManager:
                 self._node.view(), grant
             ):
                 await self._submit("grant.approve", GrantApprove(grant.grant_id, 1))
-        if department != portal or check_department_active(view, portal) is not None:
+        if department != portal or find_inactive_department_refusal(view, portal) is not None:
             return
         for provider in view.read_members():
-            if check_access_log_in_service(view, provider) is not None:
+            if find_access_log_refusal(view, provider) is not None:
                 continue
             dataset = get_dataset(view, provider, ACCESS_LOG_DATASET)
             if dataset is not None and dataset.status == "offered" and self._needs_grant(provider):

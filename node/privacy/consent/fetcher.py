@@ -201,14 +201,14 @@ class ConsentFetcher:
             return False
         async with self._read_lock:
             if not self._has_read_ledger:
-                await self._check(list(self._unsettled))
+                await self._refresh(list(self._unsettled))
                 self._has_read_ledger = True
             unread_count = self.count_unread()
             if unread_count == 0 or len(self._missing) >= MISSING_MAX:
                 return unread_count == 0
             unread_ids = self._iter_ids(self._seen_count)
             page = await in_thread(lambda: list(islice(unread_ids, PAGE_ITEMS)))
-            await self._check(page)
+            await self._refresh(page)
             self._seen_count += len(page)
             return len(page) >= unread_count
 
@@ -216,7 +216,7 @@ class ConsentFetcher:
         height = await self._node.read_barrier(timeout_s=CATCH_UP_S)
         return height is not None and await _wait_for_height(self._node, height)
 
-    async def _check(self, ids: Sequence[bytes]) -> None:
+    async def _refresh(self, ids: Sequence[bytes]) -> None:
         missing, damaged = await in_thread(self._compare_with_vault, ids)
         for consent_id in ids:
             if consent_id in missing:
@@ -255,7 +255,7 @@ class ConsentFetcher:
             return RETRY_INTERVAL_S
         if time.monotonic() - self._rechecked_s >= POLL_INTERVAL_S:
             self._rechecked_s = time.monotonic()
-            await self._check(list(self._unsettled))
+            await self._refresh(list(self._unsettled))
         await self._fetch_missing()
         progress = Progress(self._seen_count, tuple(self._unsettled))
         await in_thread(self._vault.progress.put, self._job, progress)
@@ -328,7 +328,7 @@ class ConsentFetcher:
         finally:
             for task in calls:
                 task.cancel()
-        await self._check([consent.consent_id for consent in consents])
+        await self._refresh([consent.consent_id for consent in consents])
         failed = [each for each in attempts.values() if each.consent.consent_id in self._missing]
         if failed:
             await self._give_up(failed, known_peers=ids_by_peer.keys() | unreachable)

@@ -23,7 +23,7 @@ from joserfc import jws
 from joserfc.errors import JoseError
 
 from common.identifiers import NumberFormat
-from contracts.consortium import check_department_active, may_act_for
+from contracts.consortium import find_inactive_department_refusal, may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.grants import GrantEvent
 from contracts.issuers import RegisteredIssuer, get_portal
@@ -131,7 +131,7 @@ def check_portal_node(view: View, sender: bytes, portal: str) -> None:
     """Raise SignInRefused unless the peer `sender` may present ID tokens for `portal`."""
     if not may_act_for(view, NodeId(sender), portal):
         raise _refusal(f"this node does not serve {portal}")
-    if check_department_active(view, portal) is not None:
+    if find_inactive_department_refusal(view, portal) is not None:
         raise _refusal(f"{portal} is not an active department")
 
 

@@ -34,11 +34,11 @@ from node.privacy.usage_index.tree import (
     RECEIPTS_MAX,
     finalize_index,
     get_index_summary,
+    get_matching_tags,
     has_staged,
     iter_pending_batches,
     merge_staged,
     stage_batch,
-    verify_opened_tags,
 )
 from node.replication.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.replication.runtime.department_rpc import (
@@ -289,7 +289,7 @@ class IndexBuilder:
             for position, shared in zip(positions, candidates, strict=False):
                 self.throttle()
                 opening = None if shared is None else shared.opening
-                if verify_opened_tags(first_ledger_id, receipts[position], opening) is not None:
+                if get_matching_tags(first_ledger_id, receipts[position], opening) is not None:
                     openings[position] = shared
 
         if provider == self._department:

@@ -187,7 +187,7 @@ def read_receipt(ledger: Get, access: bytes) -> Receipt:
     return receipt
 
 
-def verify_opened_tags(
+def get_matching_tags(
     first_ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
 ) -> Sequence[TagGroup] | None:
     """Return the opened tags and fields, or None if they are absent or do not match the receipt."""
@@ -206,7 +206,7 @@ def stage_batch(
     """Return the store writes that stage a batch for `merge_staged`. Apply them atomically.
 
     Args:
-        openings: One per receipt, verified with `verify_opened_tags`, or None if there is none.
+        openings: One per receipt, verified with `get_matching_tags`, or None if there is none.
     """
     added: dict[bytes, list[bytes]] = {}
     writes = {

@@ -24,7 +24,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 from urllib.parse import quote, unquote
 
-from ledger.signatures import PUBLIC_KEY_BYTES, verify
+from ledger.signatures import PUBLIC_KEY_BYTES, is_valid_signature
 from node.errors import ConfigInvalid, NodeError, SigningUnavailable
 from node.system.files import ENVIRONMENT_PREFIX, INVOKING_UID, read_secret
 
@@ -381,7 +381,7 @@ class Pkcs11Signer:
         def sign() -> bytes:
             mechanism = _import_library().Mechanism.EDDSA
             signature: bytes = self._module.get_key(self.uri).sign(message, mechanism=mechanism)
-            if not verify(self.public_key, message, signature):
+            if not is_valid_signature(self.public_key, message, signature):
                 raise SigningUnavailable(
                     f"the key {self.uri.label} in the token {self.uri.token} is not the key "
                     f"{self.public_key.hex()[:16]}… that this node was given",

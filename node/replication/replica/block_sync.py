@@ -325,10 +325,10 @@ class BlockSync:
         ledger_id: bytes,
         node_id: NodeId,
         chain: Chain,
-        verify_signature: SignatureChecker,
+        is_valid_signature: SignatureChecker,
     ) -> None:
         self._ledger_id = ledger_id
-        self._verify_signature = verify_signature
+        self._verify_signature = is_valid_signature
         self._last_verified_certificate = b""
         self._node_id = node_id
         self._chain = chain
@@ -387,7 +387,7 @@ class BlockSync:
         self._awaited_peers.clear()
         self._verified_tip = None
 
-    def validate_attachments(self, candidates: Sequence[Candidate]) -> bool:
+    def accept_attachments(self, candidates: Sequence[Candidate]) -> bool:
         """Return True if the attachments of the first pending block match their records.
 
         On a mismatch the block would execute differently here, so all pending blocks are dropped
@@ -627,7 +627,7 @@ def _verify_next_block(
 def _check_attachments_present(blocks: Sequence[VerifiedBlock]) -> None:
     """Raise Malformed if an attachment is missing, which the Merkle tree does not reveal.
 
-    `BlockSync.validate_attachments` later detects attachments that were altered.
+    `BlockSync.accept_attachments` later detects attachments that were altered.
     """
     for block in blocks:
         for candidate in block.candidates:

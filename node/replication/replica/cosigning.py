@@ -594,7 +594,7 @@ class Cosigner:
         if checkpoint != self._local_checkpoint(latest.height):
             return False
         message = cosignature_message(checkpoint, latest.timestamp_s)
-        return self._environment.verify_signature(node_id, message, latest.signature)
+        return self._environment.is_valid_signature(node_id, message, latest.signature)
 
     def proves_rollback(self, signed: SignedCheckpoint) -> bool:
         """Return True if this is this node's own signature above its `signed_height`.
@@ -604,7 +604,7 @@ class Cosigner:
         if signed.height <= self.signed_height:
             return False
         message = cosignature_message(signed.checkpoint(self._ledger_id), signed.timestamp_s)
-        return self._environment.verify_signature(self._node_id, message, signed.signature)
+        return self._environment.is_valid_signature(self._node_id, message, signed.signature)
 
     # Certificates.
 

@@ -346,7 +346,7 @@ class Executor:
             self._block_sync.reset()
             return False
         candidates = self._mempool.candidates(block.records)
-        if candidates is None or not self._block_sync.validate_attachments(candidates):
+        if candidates is None or not self._block_sync.accept_attachments(candidates):
             return False
         appended = _execute_verified(self._chain, block, candidates)
         self._iteration_cost += _execution_cost(candidates)

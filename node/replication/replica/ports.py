@@ -81,7 +81,7 @@ class NodeSigner(Protocol):
 
 
 class SignatureChecker(Protocol):
-    """`ledger.signatures.verify`, or a faster replacement in the simulator with equal results."""
+    """`ledger.signatures.is_valid_signature`, or the simulator's faster equivalent."""
 
     def __call__(self, public_key: bytes, message: bytes, signature: bytes) -> bool:
         """Return True if `signature` is `public_key`'s signature of `message`."""
@@ -93,7 +93,7 @@ class Environment(msgspec.Struct, frozen=True):
     store: StoreReader
     clock: Clock
     signer: NodeSigner
-    verify_signature: SignatureChecker
+    is_valid_signature: SignatureChecker
 
 
 Sender = str | bytes

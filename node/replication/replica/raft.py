@@ -183,7 +183,7 @@ class NodeProposals:
             data=entry.data,
         )
 
-    def check(self, entry: RaftEntry, previous_hash: bytes) -> EntryVerdict:
+    def evaluate(self, entry: RaftEntry, previous_hash: bytes) -> EntryVerdict:
         """Check that an entry is well formed, signed by its proposer and not from the future."""
         proposer = consortium.get_node(self._chain.view, entry.proposer)
         if proposer is None:
@@ -195,7 +195,7 @@ class NodeProposals:
             previous_hash=previous_hash,
             data=entry.data,
         )
-        if not self._environment.verify_signature(
+        if not self._environment.is_valid_signature(
             proposer.description.proposal_key, statement, entry.signature
         ):
             return EntryVerdict.FORGED
@@ -223,10 +223,10 @@ class NodeProposals:
         """Sign the start of a term with the proposal key."""
         return self._environment.signer.sign_proposal(term_statement(self._ledger_id, term))
 
-    def check_term(self, *, voter: bytes, term: int, signature: bytes) -> bool:
+    def is_valid_term_consent(self, *, voter: bytes, term: int, signature: bytes) -> bool:
         """Return True if `signature` is the voter's consent to start the term."""
         node = consortium.get_node(self._chain.view, voter)
-        return node is not None and self._environment.verify_signature(
+        return node is not None and self._environment.is_valid_signature(
             node.description.proposal_key, term_statement(self._ledger_id, term), signature
         )
 

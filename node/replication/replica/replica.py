@@ -139,7 +139,7 @@ class Replica:
         last_batch_number: int,
         clock: ports.Clock,
         signer: ports.NodeSigner,
-        verify_signature: ports.SignatureChecker,
+        is_valid_signature: ports.SignatureChecker,
         random_ticks: Callable[[int], int],
         settings: ReplicaSettings,
         key_disabled: ReplicaStatus | None = None,
@@ -168,7 +168,7 @@ class Replica:
             dirty_pages_max=settings.dirty_pages_max,
             rules_version_max=settings.rules_version_max,
         )
-        self._environment = ports.Environment(store, clock, signer, verify_signature)
+        self._environment = ports.Environment(store, clock, signer, is_valid_signature)
         self._log = RaftLog(self._buffer, store, ledger_id=self._ledger_id)
         self._log_retention = LogRetention(
             entries_max=settings.log_entries_retained, bytes_max=settings.log_bytes_retained
@@ -184,7 +184,7 @@ class Replica:
         self._membership = Membership(node_id, self.chain, self._cosigner)
         self.raft = self._open_raft(random_ticks)
         self._block_server = BlockServer(store, self.chain, self._send)
-        self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, verify_signature)
+        self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, is_valid_signature)
         self._effects = EffectQueue(self._cosigner.pending_progress())
         self._mempool, self._proposer, self._executor = self._build_components()
         self._barriers = ReadBarriers(reads_max=settings.consensus.reads_max)
@@ -271,7 +271,7 @@ class Replica:
             or self._effects.has_effects
             or not self._buffer.is_empty
         )
-        self._verify_cosignatures(force=True)
+        self._request_cosignature_verification(force=True)
         self._iterate()
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:
@@ -302,7 +302,7 @@ class Replica:
             case Cosignatures():
                 self._peer_promises.on_signature(sender)
                 self._cosigner.receive_signatures(sender, message.checkpoints)
-                self._verify_cosignatures()
+                self._request_cosignature_verification()
                 return
             case CertificateAnnouncement():
                 height = self._cosigner.receive_certificate(
@@ -311,7 +311,7 @@ class Replica:
                 self._announced_height = max(self._announced_height, height)
                 self._membership.on_certificate_announced(sender, height)
                 self._on_certified()
-                self._verify_cosignatures()
+                self._request_cosignature_verification()
             case BlocksRequest():
                 self._block_server.serve(sender, message, self._effects.durable)
             case CertifiedBlocks():
@@ -375,7 +375,7 @@ class Replica:
             return
         self._eager_until[self._node_id] = self._ticks + EAGER_TICKS
         self._request_certificate(Height(self._cosigner.certified_height + 1))
-        self._verify_cosignatures()
+        self._request_cosignature_verification()
 
     @property
     def certifies_eagerly(self) -> bool:
@@ -384,7 +384,7 @@ class Replica:
 
     def find_record_refusal(self, record: Record) -> Refusal | None:
         """Return why the next block would refuse a record, or None if it would accept it."""
-        valid = self._environment.verify_signature(
+        valid = self._environment.is_valid_signature(
             record.header.key, record.statement(), record.signature
         )
         candidate = Candidate(record, "", signature_valid=valid)
@@ -666,7 +666,7 @@ class Replica:
             return False
         if progressed:
             self._certify()
-            self._verify_cosignatures()
+            self._request_cosignature_verification()
         return progressed
 
     @property
@@ -744,7 +744,7 @@ class Replica:
         for voter in sorted(set().union(*self.chain.tip.voters.sets()) - {self._node_id}):
             self._send(voter, CertificateRequest(height))
 
-    def _verify_cosignatures(self, *, force: bool = False) -> None:
+    def _request_cosignature_verification(self, *, force: bool = False) -> None:
         """Request verification of the signatures that could complete a certificate.
 
         Under load this happens once per tick, since a certificate covers all earlier blocks. It
@@ -772,7 +772,7 @@ class Replica:
             self._halt(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
         self._certify()
         # An invalid signature may have masked valid ones on earlier blocks.
-        self._verify_cosignatures(force=not all(results))
+        self._request_cosignature_verification(force=not all(results))
 
     def _certify(self) -> None:
         """Assemble and store every possible certificate. One may enable the next."""

@@ -23,7 +23,7 @@ from ledger import store_keys
 from ledger.checkpoints import Certificate
 from ledger.quotas import GenerationalCache
 from ledger.records import Record
-from ledger.signatures import self_test, verify
+from ledger.signatures import is_valid_signature, self_test
 from ledger.state_tree import UnflushedPageCache
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from ledger.types import Height, NodeId
@@ -570,7 +570,7 @@ class Node:
             last_batch_number=self.store.batch_number,
             clock=self.clock,
             signer=self.identity,
-            verify_signature=verify,
+            is_valid_signature=is_valid_signature,
             random_ticks=random.SystemRandom().randrange,
             settings=replica_settings(self.config),
             key_disabled=None if disabled is None else replica_status(disabled),

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from contracts.state_machine import find_attachment_error
 from ledger.attachments import ITEMS_MAX
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from node.replication.replica import ports
 
 BATCH_SIGNATURES_PER_THREAD = 256
@@ -87,8 +87,8 @@ class SignaturePool:
         ):
             effects = self._take_batch()
             inline_part, *thread_parts = _split_jobs(effects, self._threads + 1)
-            futures = [self._executor.submit(check_all, part) for part in thread_parts]
-            results = check_all(inline_part)
+            futures = [self._executor.submit(run_jobs, part) for part in thread_parts]
+            results = run_jobs(inline_part)
             for future in futures:
                 results += future.result()
             return _group_by_request(effects, results)
@@ -130,7 +130,7 @@ class SignaturePool:
         loop = asyncio.get_running_loop()
         parts = _split_jobs(effects, self._threads)
         gathered = asyncio.gather(
-            *(loop.run_in_executor(self._executor, check_all, part) for part in parts)
+            *(loop.run_in_executor(self._executor, run_jobs, part) for part in parts)
         )
 
         def on_done(results: asyncio.Future[list[list[bool]]]) -> None:
@@ -148,12 +148,14 @@ class SignaturePool:
         gathered.add_done_callback(on_done)
 
 
-def check_all(jobs: Sequence[ports.Job], check: ports.SignatureChecker = verify) -> list[bool]:
+def run_jobs(
+    jobs: Sequence[ports.Job], is_valid: ports.SignatureChecker = is_valid_signature
+) -> list[bool]:
     """Run the jobs in order. A result is True if the signature or attachment is valid."""
     return [
         find_attachment_error(job.record, job.attached) is None
         if isinstance(job, ports.AttachmentJob)
-        else check(*job)
+        else is_valid(*job)
         for job in jobs
     ]
 

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from contracts.catalogue import get_dataset
-from contracts.consortium import check_department_active
+from contracts.consortium import find_inactive_department_refusal
 from contracts.emergencies import EmergencyConfirm, EmergencyReview
 from contracts.grants import (
     Grant,
@@ -80,7 +80,10 @@ def find_dry_run_refusal(
     """Return why a block after `view` would refuse the department's record. Signs nothing."""
     node = department.node
     is_hosted = department.name != node.department
-    if is_hosted and (refusal := check_department_active(view, node.department)) is not None:
+    if (
+        is_hosted
+        and (refusal := find_inactive_department_refusal(view, node.department)) is not None
+    ):
         return refusal
     tip = node.tip()
     execution = BlockExecution(

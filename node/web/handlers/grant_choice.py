@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from contracts import application_grants
 from contracts.access_modes import find_query_refusal
 from contracts.catalogue import Query, QueryRefused, get_dataset, parse_query, source_fields
-from contracts.consortium import check_not_retired
+from contracts.consortium import find_retired_department_refusal
 from contracts.grants import Grant, find_limit_refusal, get_grant
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.state import consumer_grants_list
@@ -88,7 +88,7 @@ def _choose(
     dataset = get_dataset(view, *name.split("/"))
     if dataset is None:
         raise Problem("not-found", f"there is no dataset {name}")
-    if (retired := check_not_retired(view, dataset.publisher)) is not None:
+    if (retired := find_retired_department_refusal(view, dataset.publisher)) is not None:
         raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
     query: Query | None = None
     needed = set(selector.fields)

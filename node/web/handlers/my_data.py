@@ -620,7 +620,7 @@ def _verify_response(
         raise ValueError(f"the response is for period {log.period} instead of {period}")
     _check_not_superseded(view, provider, log, department.node.ledger_clock.now_ms())
     index = get_index(view, provider, log.period, log.until_ms)
-    is_exhaustive = log.check(view, provider, identifiers, index, cancellation.check)
+    is_exhaustive = log.evaluate(view, provider, identifiers, index, cancellation.check)
     for (grant_id, epoch), tag_key in log.tag_keys.items():
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")

@@ -2,7 +2,7 @@
 
 import re
 
-from contracts.consortium import check_not_retired, get_serving_department
+from contracts.consortium import find_retired_department_refusal, get_serving_department
 from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.runtime.node import Node
 from node.web.handlers.problems import Problem, refusal_problem
@@ -34,7 +34,7 @@ def check_in_service(node: Node, path: str) -> None:
         return
     if node.status.is_final:
         view = node.executed_view()
-        if (retired := check_not_retired(view, node.department)) is not None:
+        if (retired := find_retired_department_refusal(view, node.department)) is not None:
             raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
         if (host := get_serving_department(view, node.department)) != node.department:
             reason = f"{reason}; use the node of {host}, which hosts {node.department}"

@@ -341,7 +341,7 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
             error = await missing()
             assert error is not None and f"instead of {period}" in error.detail
         with monkeypatch.context() as key_omitted:
-            key_omitted.setattr(VerifiableAccessLog, "check", lambda *_: False)
+            key_omitted.setattr(VerifiableAccessLog, "evaluate", lambda *_: False)
             error = await missing()
             assert error is not None and error.code == "log-incomplete"
         now = access_log.build_access_log((ADA,), period, asyncio.get_running_loop())
@@ -350,7 +350,7 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
         false_keys = msgspec.structs.replace(now, covered=covered)
         monkeypatch.setattr(access_log, "build_access_log", lambda *_: false_keys)
         # As if its index stated these keys.
-        monkeypatch.setattr(VerifiableAccessLog, "check", lambda *_: True)
+        monkeypatch.setattr(VerifiableAccessLog, "evaluate", lambda *_: True)
         error = await missing()
         assert error is not None and error.code == "malformed-response"
         assert "tag key" in error.detail
@@ -431,7 +431,7 @@ def test_work_stops_when_the_client_disconnects(
         if side == "provider":
             monkeypatch.setattr(pair.provider.access_logs.service, "build_access_log", work)
         else:
-            monkeypatch.setattr(VerifiableAccessLog, "check", work)
+            monkeypatch.setattr(VerifiableAccessLog, "evaluate", work)
         request = Request({"type": "http"}, disconnect)
         with pytest.raises(ClientDisconnect):
             await cancel_on_disconnect(request, fetch_access_log(pair, id_tokens.token(ADA)))

@@ -26,7 +26,7 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
-from node.privacy.usage_index.tree import verify_opened_tags
+from node.privacy.usage_index.tree import get_matching_tags
 
 pytestmark = pytest.mark.slow
 
@@ -185,7 +185,7 @@ def test_second_role_of_named_person_is_opened_to_auditors_and_recounters(
         assert group.fields == ("person", "spouse_income")
         assert group.further_fields == ("spouse_income",)
         ledger_id = pair.provider.node.first_ledger_id
-        assert verify_opened_tags(ledger_id, receipt, OpenedTags(blinding, (group,))) == (group,)
+        assert get_matching_tags(ledger_id, receipt, OpenedTags(blinding, (group,))) == (group,)
         groups = [OpenedGroup.from_group(group)]
         opening = Opening(exchange_id.hex(), table.grant_id.hex(), groups, blinding.hex())
         assert parse_opening(opening.to_line()).opens(ledger_id, receipt.subjects_root)

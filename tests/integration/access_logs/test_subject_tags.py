@@ -17,7 +17,7 @@ from support.node_pair import Pair, run
 
 from contracts.exchanges import group_tags, list_tags, subjects_root
 from contracts.grants import get_grant, get_subject_tag_key
-from contracts.subjects import subject_tag, verify_tag_proof
+from contracts.subjects import get_proven_tag, subject_tag
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange import subject_tags
@@ -104,7 +104,7 @@ def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Pat
         key = get_subject_tag_key(pair.consumer.node.view(), pair.grant_id, 1)
         assert isinstance(kept, ConsumerEntry) and key is not None
         assert kept.subjects is not None and kept.subjects.blinding is not None
-        tag = verify_tag_proof(key, pair.grant_id, ADA, kept.subjects.proofs)
+        tag = get_proven_tag(key, pair.grant_id, ADA, kept.subjects.proofs)
         assert tag is not None
         [receipt] = pair.receipts()
         of = (pair.consumer.node.ledger_id, kept.subjects.blinding, group_tags({tag: kept.fields}))

@@ -25,8 +25,7 @@ from ledger.genesis import parse_genesis_file
 from ledger.notes import parse_note
 from ledger.proofs import check_consistency, root_from_inclusion
 from ledger.records import OFFLINE_ACTOR, RecordHeader, assemble_record
-from ledger.signatures import Signer
-from ledger.signatures import verify as verify_signature
+from ledger.signatures import Signer, is_valid_signature
 from ledger.statements import record_statement
 from ledger.tree import leaf_hash, parse_entries, root_of
 from ledger.types import TreeSize
@@ -406,7 +405,7 @@ def test_ledger_is_readable_as_transparency_log(cluster: Cluster) -> None:
     )
     own = note.signatures[0]
     assert own.key_name == f"concordat/{genesis.ledger_id.hex()}" and len(cosignatures) >= 2
-    assert verify_signature(mine.publication_key, note.text, own.signature)
+    assert is_valid_signature(mine.publication_key, note.text, own.signature)
     size = checkpoint.tree_size
     width = f"000.p/{size}" if size < 256 else "000"
     leaves = parse_entries(call_api(node, "GET", f"/tile/entries/{width}").content)

@@ -33,7 +33,7 @@ from support.usage_indexes import (
 
 from contracts.exchanges import Role, commitment, encode_actor
 from contracts.grants import get_subject_tag_key
-from contracts.subjects import verify_tag_proof
+from contracts.subjects import get_proven_tag
 from contracts.usage_index_proofs import OpenedTags
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
@@ -158,7 +158,7 @@ def tags_known_to(department: DepartmentContext, grant_id: bytes) -> set[bytes]:
         if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.subjects:
             assert key is not None and len(entry.subjects.proofs) == PROOF_BYTES
             for person in (ADA, CLEO):
-                found.add(verify_tag_proof(key, grant_id, person, entry.subjects.proofs))
+                found.add(get_proven_tag(key, grant_id, person, entry.subjects.proofs))
     return {each for each in found if each is not None}
 
 

@@ -10,7 +10,7 @@ from support.node_pair import PURPOSE, Pair, run
 from support.service_application import Application, run_application
 from support.services import Reply
 
-from contracts.exchanges import Void, encode_actor, verify_opening
+from contracts.exchanges import Void, encode_actor, is_valid_opening
 from contracts.grants import GrantDecision
 from ledger import store_keys
 from node.admin.server.app import make_app
@@ -119,7 +119,7 @@ def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path
         for shown in (found, other):
             actor = encode_actor(shown["actor_kind"], shown["actor"])
             for role, content in (("case", shown["case"].encode()), ("actor", actor)):
-                assert verify_opening(
+                assert is_valid_opening(
                     getattr(receipts[shown["exchange_id"]], role),
                     department.node.ledger_id,
                     role=role,  # type: ignore[arg-type]

@@ -55,7 +55,7 @@ def accused(world: World) -> frozenset[bytes]:
                 CheckpointSignature(forged, Cosignature(node, 0, bytes(64))) for node in world.nodes
             )
         ),
-        check=world.check,
+        is_valid_signature=world.check,
     )
     return frozenset(finding.node_id for finding in found)
 

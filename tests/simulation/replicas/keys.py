@@ -10,7 +10,7 @@ from hashlib import sha256
 
 from support.factories import InMemoryConsortium, signer
 
-from ledger.signatures import Signer, verify
+from ledger.signatures import Signer, is_valid_signature
 
 DEPARTMENTS = (
     "civil-affairs",
@@ -39,7 +39,9 @@ def fast_sign(public_key: bytes, message: bytes) -> bytes:
 
 def fast_check(public_key: bytes, message: bytes, signature: bytes) -> bool:
     """Verify a signature that may be fake or real."""
-    return signature == fast_sign(public_key, message) or verify(public_key, message, signature)
+    return signature == fast_sign(public_key, message) or is_valid_signature(
+        public_key, message, signature
+    )
 
 
 def proposal_keys(base_consortium: InMemoryConsortium) -> dict[bytes, bytes]:

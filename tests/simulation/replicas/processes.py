@@ -80,7 +80,7 @@ def open_process(world: "World", address: bytes, disk: Disk) -> Process:
             real=world.options.real_keys,
             on_sign=None if node in world.byzantine else on_sign,
         ),
-        verify_signature=world.check,
+        is_valid_signature=world.check,
         random_ticks=world.rng.timeout_ticks,
         settings=replace(
             world.settings,

@@ -23,7 +23,7 @@ BUGS = (
         "a suffix is truncated without checking for equivocation",
         "A1",
         (
-            "consensus.follower:_validate",
+            "consensus.follower:_evaluate_entries",
             "conflict = _find_equivocation(log, logged, previous_hash)",
             "conflict = None",
         ),
@@ -32,7 +32,7 @@ BUGS = (
         "only the first entry of a suffix is compared",
         "A1",
         (
-            "consensus.follower:_validate",
+            "consensus.follower:_evaluate_entries",
             "conflict = _find_equivocation(log, logged, previous_hash)",
             "conflict = None if validated.logged "
             "else _find_equivocation(log, logged, previous_hash)",

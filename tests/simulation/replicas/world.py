@@ -23,7 +23,7 @@ from consensus.types import LogCorrupt
 from ledger import store_keys
 from ledger.errors import LedgerError
 from ledger.records import parse_record
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.statements import term_statement
 from ledger.types import Height
 from node.alarms import Alarm
@@ -32,7 +32,7 @@ from node.replication.replica import ports
 from node.replication.replica.messages import CertificateRequest
 from node.replication.replica.rollback_guard import ReplicaStatus
 from node.replication.replica.settings import ReplicaSettings
-from node.replication.runtime.signature_pool import check_all
+from node.replication.runtime.signature_pool import run_jobs
 from node.replication.storage.watermark import check_not_behind
 from simulation.replicas.bounds import check_bounds, check_mempool
 from simulation.replicas.disk import Disk
@@ -141,7 +141,7 @@ class World:
         self.barriers: list[tuple[int, int | None]] = []
         self.byzantine = frozenset(self.nodes[:byzantine] if hostile is None else (hostile,))
         self.adversary: ByzantineNodes | HostileMember | None = None
-        self.check: ports.SignatureChecker = verify if options.real_keys else fast_check
+        self.check: ports.SignatureChecker = is_valid_signature if options.real_keys else fast_check
         self.invariants = InvariantChecker(
             self.disks,
             voter_sets=self.voter_tracker.past,
@@ -474,7 +474,7 @@ class World:
                 delay = self.rng.between(*self.options.disk_ms) + self.disks[address].delay_ms
                 self.schedule(delay, self._complete_write, address, process.incarnation)
             case ports.Verify():
-                results = check_all(effect.jobs, self.check)
+                results = run_jobs(effect.jobs, self.check)
                 delay = self.rng.between(*self.options.verify_ms)
                 self.schedule(
                     delay,

@@ -81,14 +81,14 @@ class PlainProposals:
     def sign(self, *, term: int, index: int, previous_hash: bytes, data: bytes) -> Any:
         return (self.node_id, previous_hash)
 
-    def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
+    def evaluate(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
         genuine: Any = (entry.proposer, previous_hash)
         return EntryVerdict.ACCEPT if entry.signature == genuine else EntryVerdict.FORGED
 
     def sign_term(self, term: int) -> Any:
         return (self.node_id, term)
 
-    def check_term(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
+    def is_valid_term_consent(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
         genuine: Any = (voter, term)
         return signature == genuine
 

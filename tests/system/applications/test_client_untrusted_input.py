@@ -17,8 +17,8 @@ from support.paths import VECTORS
 
 from audit.proofs.format import InvalidProof as AuditRefuses
 from audit.proofs.verify import check_proof as audit_proof
+from ledger import signatures
 from ledger.genesis import parse_genesis_file
-from ledger.signatures import verify
 
 GOLDEN = VECTORS / "proofs"
 GENESIS = (GOLDEN / "genesis.json").read_bytes()
@@ -49,7 +49,7 @@ def test_client_and_node_accept_same_signatures(shared: Path) -> None:
     assert len(cases) == 914
     for case in cases:
         job = bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"])
-        assert is_valid_signature(*job) == verify(*job), case["number"]
+        assert is_valid_signature(*job) == signatures.is_valid_signature(*job), case["number"]
 
 
 @pytest.mark.parametrize("name", READERS)

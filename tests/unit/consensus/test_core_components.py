@@ -321,7 +321,7 @@ def test_signature_covers_term_index_previous_hash_and_data() -> None:
     node.become_leader()
     logged = node.raft.entry(2)
     assert node.proposals.signed == [(2, 2, b"")]
-    assert SignedProposals(B).check(logged.entry, make_log(1)[0].hash) is EntryVerdict.ACCEPT
+    assert SignedProposals(B).evaluate(logged.entry, make_log(1)[0].hash) is EntryVerdict.ACCEPT
     assert logged.hash == node.proposals.entry_hash(logged.entry, make_log(1)[0].hash)
     assert (logged.entry.proposer, logged.entry.term, logged.entry.index) == (A, 2, 2)
 

@@ -43,8 +43,8 @@ def test_unsigned_proposals_accept_everything_and_chain_hashes() -> None:
     before = bytes(range(32))
     text = before + bytes([0] * 6 + [1, 2]) + bytes([0] * 6 + [3, 4]) + b"data"
     assert proposals.entry_hash(entry, before) == sha256(text).digest()
-    assert proposals.check(entry, before) is EntryVerdict.ACCEPT
-    assert proposals.check_term(voter=A, term=1, signature=b"any") is True
+    assert proposals.evaluate(entry, before) is EntryVerdict.ACCEPT
+    assert proposals.is_valid_term_consent(voter=A, term=1, signature=b"any") is True
     assert proposals.now_ms() == 0 and proposals.is_early(2**62) is False
     assert proposals.is_late(-(2**62)) is False
 

@@ -57,7 +57,7 @@ from contracts.subjects import SubjectsKey
 from ledger.blocks import ConfigChange, Entry, block_hash, parse_block_header
 from ledger.codec import encode
 from ledger.records import Record
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.state_tree import StateTree
 from ledger.statements import entry_hash
 from ledger.tree import EMPTY_LIST, leaf_hash, matches_head, parse_list_head, root_of
@@ -89,7 +89,7 @@ def to_candidate(sent: Submission) -> Candidate:
     if parsed.record is None:
         return parsed
     record = parsed.record
-    valid = verify(record.header.key, record.statement(), record.signature)
+    valid = is_valid_signature(record.header.key, record.statement(), record.signature)
     return Candidate(record, "", signature_valid=valid)
 
 

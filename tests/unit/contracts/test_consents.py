@@ -8,7 +8,7 @@ from support.identifiers import resident
 
 from contracts.catalogue import Description, Field, get_dataset
 from contracts.consents import ConsentSet, ConsentTerms, find_consent_refusal, get_consent
-from contracts.grants import check_legal_basis
+from contracts.grants import find_legal_basis_refusal
 from contracts.membership import SuspendDepartment
 from contracts.row_filters import RowCondition
 from contracts.state import adopted_document_key
@@ -45,10 +45,10 @@ def test_consent_grant_allows_no_way_around_consent(
     published = get_dataset(view, PROVIDER, DATASET)
     assert published is not None
     dataset = replace(published, about=(("spouse", "spouse"),))
-    assert check_legal_basis(view, grant_request(legal_basis=CONSENT), dataset) is None
+    assert find_legal_basis_refusal(view, grant_request(legal_basis=CONSENT), dataset) is None
     dataset = replace(dataset, **dataset_changes)
-    assert check_legal_basis(view, grant_request(**terms), dataset) is None
-    refusal = check_legal_basis(view, grant_request(legal_basis=CONSENT, **terms), dataset)
+    assert find_legal_basis_refusal(view, grant_request(**terms), dataset) is None
+    refusal = find_legal_basis_refusal(view, grant_request(legal_basis=CONSENT, **terms), dataset)
     assert refusal is not None and obstacle in refusal.detail
 
 

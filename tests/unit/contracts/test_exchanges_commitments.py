@@ -14,12 +14,12 @@ from contracts.exchanges import (
     SubjectTree,
     commitment,
     group_tags,
+    is_valid_opening,
     subject_blinding,
     subject_leaf,
     subjects_root,
-    verify_opening,
 )
-from contracts.subjects import subject_tag, tag_from_proof, tag_proof, verify_tag_proof
+from contracts.subjects import get_proven_tag, subject_tag, tag_from_proof, tag_proof
 from ledger.proofs import root_from_inclusion
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, TreeSize
@@ -40,12 +40,14 @@ def test_commitment_opens_only_with_its_content_and_blinding(
     content: bytes, other: bytes, blinding: bytes
 ) -> None:
     made = commitment(LEDGER, role="response", blinding=BLINDING, content=content)
-    assert verify_opening(made, LEDGER, role="response", blinding=BLINDING, content=content)
-    same = verify_opening(made, LEDGER, role="response", blinding=BLINDING, content=other)
+    assert is_valid_opening(made, LEDGER, role="response", blinding=BLINDING, content=content)
+    same = is_valid_opening(made, LEDGER, role="response", blinding=BLINDING, content=other)
     assert same == (other == content)
-    same = verify_opening(made, LEDGER, role="response", blinding=blinding, content=content)
+    same = is_valid_opening(made, LEDGER, role="response", blinding=blinding, content=content)
     assert same == (blinding == BLINDING)
-    assert not verify_opening(made, bytes(32), role="response", blinding=BLINDING, content=content)
+    assert not is_valid_opening(
+        made, bytes(32), role="response", blinding=BLINDING, content=content
+    )
 
 
 def test_commitments_are_domain_separated_by_role() -> None:
@@ -63,7 +65,7 @@ def test_committing_with_wrong_length_blinding_or_ledger_id_raises(size: int) ->
 
 def test_opening_with_wrong_length_blinding_fails() -> None:
     made = commitment(LEDGER, role="case", blinding=BLINDING, content=b"")
-    assert not verify_opening(made, LEDGER, role="case", blinding=BLINDING[:-1], content=b"")
+    assert not is_valid_opening(made, LEDGER, role="case", blinding=BLINDING[:-1], content=b"")
 
 
 def test_subject_tag_is_unique_and_proof_matches_only_its_subject() -> None:
@@ -71,14 +73,14 @@ def test_subject_tag_is_unique_and_proof_matches_only_its_subject() -> None:
     tag, proof = subject_tag(key, LEDGER, name), tag_proof(key, LEDGER, name)
     message = b"concordat/subject/v1\x00" + LEDGER + name.encode()
     assert tag == key.output(message)[:32] == tag_from_proof(proof)
-    assert verify_tag_proof(key.public_key, LEDGER, name, proof) == tag
+    assert get_proven_tag(key.public_key, LEDGER, name, proof) == tag
     assert subject_tag(key, BLINDING, name) != tag != subject_tag(VrfKey(LEDGER), LEDGER, name)
     for public_key, grant_id, identifier in (
         (VrfKey(LEDGER).public_key, LEDGER, name),
         (key.public_key, BLINDING, name),
         (key.public_key, LEDGER, "110101199003070001"),
     ):
-        assert verify_tag_proof(public_key, grant_id, identifier, proof) is None
+        assert get_proven_tag(public_key, grant_id, identifier, proof) is None
 
 
 def test_receipt_tags_are_freshly_blinded_and_opened_individually() -> None:

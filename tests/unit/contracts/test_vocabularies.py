@@ -11,7 +11,7 @@ from contracts.vocabularies import (
     Term,
     Terms,
     Vocabulary,
-    check_terms,
+    find_vocabulary_refusal,
     get_current_terms,
     keep_consent_bases,
     parse_vocabulary,
@@ -36,7 +36,7 @@ def test_data_privacy_vocabulary_is_default() -> None:
     assert get_current_terms({}) == DEFAULT_TERMS
     for names in (DEFAULT_TERMS.purposes, DEFAULT_TERMS.legal_bases):
         assert list(names) == sorted(set(names))
-    assert check_terms({}, purpose=PURPOSE, legal_basis=LEGAL_BASIS) is None
+    assert find_vocabulary_refusal({}, purpose=PURPOSE, legal_basis=LEGAL_BASIS) is None
     known = Vocabulary(
         "DPV",
         tuple(Term(name, None, "") for name in DEFAULT_TERMS.purposes),
@@ -51,10 +51,12 @@ def test_adopted_vocabulary_replaces_terms_but_not_in_existing_grants(scenario: 
     assert get_current_terms(view) == Terms(
         ("city:SocialHousing", "dpv:ServiceProvision"), ("dpv:LegalObligation",)
     )
-    refusal = check_terms(view, purpose="dpv:PublicBenefit", legal_basis=LEGAL_BASIS)
+    refusal = find_vocabulary_refusal(view, purpose="dpv:PublicBenefit", legal_basis=LEGAL_BASIS)
     assert refusal is not None
     assert refusal.code == "unknown-purpose"
-    assert check_terms(view, purpose="city:SocialHousing", legal_basis=LEGAL_BASIS) is None
+    assert (
+        find_vocabulary_refusal(view, purpose="city:SocialHousing", legal_basis=LEGAL_BASIS) is None
+    )
     assert scenario.grant(old).request.purpose == "dpv:PublicBenefit"
 
 

@@ -104,7 +104,7 @@ def test_contracts_match_oracle_over_two_busy_months(seed: int) -> None:
 
 BROKEN_RULES = {
     "approver is not checked": (
-        "contracts.grant_lifecycle.check_is_approver",
+        "contracts.grant_lifecycle.find_approver_refusal",
         lambda view, known, department: None,
     ),
     "limits are ignored": (
@@ -116,7 +116,7 @@ BROKEN_RULES = {
         lambda view, known, *, time_ms: None,
     ),
     "citation is not checked": (
-        "contracts.policies._check_citation",
+        "contracts.policies._find_citation_refusal",
         lambda context, grant_id, cited: None,
     ),
     "deadlines are ignored": (

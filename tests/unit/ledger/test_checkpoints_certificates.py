@@ -18,9 +18,9 @@ from ledger.checkpoints import (
     are_conflicting,
     certificate_from_note,
     check_certificate,
-    check_cosignature,
     cosignature_message,
     cosigner_name,
+    is_valid_cosignature,
     parse_certificate,
     required_sets,
     signatures_needed,
@@ -82,7 +82,7 @@ def test_certificate_round_trips_through_bytes_and_note() -> None:
     made = certificate(*VOTERS[:3])
     assert parse_certificate(made.to_bytes()) == made
     assert certificate_from_note(parse_note(made.to_note().to_bytes())) == made
-    assert all(check_cosignature(made.checkpoint, entry) for entry in made.signers)
+    assert all(is_valid_cosignature(made.checkpoint, entry) for entry in made.signers)
 
 
 def test_certificate_signed_by_majority_is_valid() -> None:
@@ -180,7 +180,7 @@ def encode_fields(made: Certificate, **changes):
 
 def test_cosignatures_are_domain_separated() -> None:
     raw = BY_NODE[VOTERS[0]].sign(CHECKPOINT.body())
-    assert not check_cosignature(CHECKPOINT, Cosignature(VOTERS[0], 99, raw))
+    assert not is_valid_cosignature(CHECKPOINT, Cosignature(VOTERS[0], 99, raw))
 
 
 def test_joint_configuration_needs_majority_of_both_sets() -> None:

@@ -38,7 +38,7 @@ from ledger.records import (
     record_of_leaf,
     reread_record,
 )
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.tree import CompactRange, leaf_hash
 
 CITY = InMemoryConsortium()
@@ -57,7 +57,7 @@ def test_record_layout_matches_specification() -> None:
     assert msgpack.unpackb(attached) == [b"one", b"two"]
     statement = b"concordat/record/v1\x00" + CITY.ledger_id + header
     assert record.statement() == statement
-    assert verify(fields[5], statement, signature)
+    assert is_valid_signature(fields[5], statement, signature)
     span = (fields[6] // 4096 % 65536).to_bytes(2, "big")
     assert record.record_id == span + sha256(header).digest()[2:]
 
@@ -87,7 +87,7 @@ def test_changed_byte_yields_malformed_or_different_record(place: int, flip: int
     except Malformed:
         return
     assert parsed.to_bytes() == bytes(data)
-    signed = verify(parsed.header.key, parsed.statement(), parsed.signature)
+    signed = is_valid_signature(parsed.header.key, parsed.statement(), parsed.signature)
     if signed and parsed.header.attached is not None and parsed.attached is not None:
         assert attachment_error(parsed.header.attached, parsed.attached) is not None
 

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ledger import signatures
 from ledger.errors import BadKey, SignatureRuleViolated
-from ledger.signatures import Signer, check_public_key, self_test, sign, verify
+from ledger.signatures import Signer, check_public_key, is_valid_signature, self_test, sign
 
 L = 2**252 + 27742317777372353535851937790883648493
 
@@ -29,7 +29,9 @@ def test_accepted_cctv_vectors_have_no_edge_case_flags(
     accepted = [
         tuple(case["flags"] or ())
         for case in cases
-        if verify(bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"]))
+        if is_valid_signature(
+            bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"])
+        )
         and is_valid_key(bytes.fromhex(case["key"]))
     ]
     assert len(cases) == 914
@@ -49,7 +51,7 @@ def test_verification_is_cofactorless_and_rejects_low_order_and_non_canonical(
         "reencoded_k",
     }
     for case in cases:
-        judged = verify(
+        judged = is_valid_signature(
             bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"])
         )
         assert not (judged and refused_flags & set(case["flags"] or ())), case["number"]
@@ -63,7 +65,9 @@ def test_wycheproof_vectors_give_expected_results(shared: Path) -> None:
         public_key = bytes.fromhex(group["publicKey"]["pk"])
         for case in group["tests"]:
             expected = case["result"] == "valid"
-            got = verify(public_key, bytes.fromhex(case["msg"]), bytes.fromhex(case["sig"]))
+            got = is_valid_signature(
+                public_key, bytes.fromhex(case["msg"]), bytes.fromhex(case["sig"])
+            )
             assert got is expected, case["tcId"]
             judged += 1
     assert judged == content["numberOfTests"]
@@ -81,7 +85,7 @@ def test_identity_as_r_is_rejected_although_openssl_accepts_it() -> None:
     challenge = int.from_bytes(sha512(identity + public_key + b"m").digest(), "little")
     forged = identity + (challenge * secret % L).to_bytes(32, "little")
     Ed25519PrivateKey.from_private_bytes(seed).public_key().verify(forged, b"m")
-    assert not verify(public_key, b"m", forged)
+    assert not is_valid_signature(public_key, b"m", forged)
 
 
 def test_signatures_match_rfc_8032_and_independent_library() -> None:
@@ -91,17 +95,17 @@ def test_signatures_match_rfc_8032_and_independent_library() -> None:
         "5fb8821590a33bacc61e39701cf9b46bd25bf5f0595bbe24655141438e7a100b"
     )
     assert sign(seed, b"abc") == Ed25519PrivateKey.from_private_bytes(seed).sign(b"abc")
-    assert verify(Signer(seed).public_key, b"abc", Signer(seed).sign(b"abc"))
+    assert is_valid_signature(Signer(seed).public_key, b"abc", Signer(seed).sign(b"abc"))
 
 
 def test_signature_with_wrong_message_key_or_length_is_rejected() -> None:
     signer = Signer(bytes(32))
     signature = signer.sign(b"message")
-    assert verify(signer.public_key, b"message", signature)
-    assert not verify(signer.public_key, b"messages", signature)
-    assert not verify(Signer(bytes([1] * 32)).public_key, b"message", signature)
-    assert not verify(signer.public_key, b"message", signature[:-1])
-    assert not verify(signer.public_key[:-1], b"message", signature)
+    assert is_valid_signature(signer.public_key, b"message", signature)
+    assert not is_valid_signature(signer.public_key, b"messages", signature)
+    assert not is_valid_signature(Signer(bytes([1] * 32)).public_key, b"message", signature)
+    assert not is_valid_signature(signer.public_key, b"message", signature[:-1])
+    assert not is_valid_signature(signer.public_key[:-1], b"message", signature)
 
 
 @pytest.mark.parametrize(
@@ -154,8 +158,8 @@ def test_moving_signature_bytes_into_message_is_rejected() -> None:
     # The concatenation of signature and message is unchanged; only the lengths differ.
     signer = Signer(bytes(32))
     signature = signer.sign(b"message")
-    assert verify(signer.public_key, b"message", signature)
-    assert not verify(signer.public_key, signature[63:] + b"message", signature[:63])
-    assert not verify(signer.public_key, b"essage", signature + b"m")
-    assert not verify(signer.public_key[:31], b"message", signature)
-    assert not verify(signer.public_key + b"\x00", b"message", signature)
+    assert is_valid_signature(signer.public_key, b"message", signature)
+    assert not is_valid_signature(signer.public_key, signature[63:] + b"message", signature[:63])
+    assert not is_valid_signature(signer.public_key, b"essage", signature + b"m")
+    assert not is_valid_signature(signer.public_key[:31], b"message", signature)
+    assert not is_valid_signature(signer.public_key + b"\x00", b"message", signature)

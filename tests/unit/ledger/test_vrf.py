@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import reference_vrf
 
-from ledger.vrf import PROOF_BYTES, VrfKey, output_of, verify_proof
+from ledger.vrf import PROOF_BYTES, VrfKey, get_proven_output, output_of
 
 EXAMPLES = [
     (
@@ -60,7 +60,7 @@ def test_rfc_examples_verify(example: tuple[str, ...]) -> None:
     assert (
         key.output(message)
         == output_of(proof)
-        == verify_proof(public_key, message, proof)
+        == get_proven_output(public_key, message, proof)
         == output
     )
     assert reference_vrf.verify(public_key, message, proof) == output
@@ -71,38 +71,38 @@ def test_rfc_examples_verify(example: tuple[str, ...]) -> None:
 def test_proof_with_flipped_bit_is_invalid(seed: bytes, message: bytes, bit: int) -> None:
     key = VrfKey(seed)
     proof = key.prove(message)
-    output = verify_proof(key.public_key, message, proof)
+    output = get_proven_output(key.public_key, message, proof)
     assert output == key.output(message) == reference_vrf.verify(key.public_key, message, proof)
     changed = (int.from_bytes(proof, "big") ^ 1 << bit).to_bytes(PROOF_BYTES, "big")
-    assert verify_proof(key.public_key, message, changed) is None
-    assert verify_proof(key.public_key, message + b"x", proof) is None
+    assert get_proven_output(key.public_key, message, changed) is None
+    assert get_proven_output(key.public_key, message + b"x", proof) is None
 
 
 def test_non_canonical_scalar_is_rejected() -> None:
     scalar = int.from_bytes(PROOF[48:], "little") + reference_vrf.Q
     assert scalar < 2**256
     assert (
-        verify_proof(KEY.public_key, b"somebody", PROOF[:48] + scalar.to_bytes(32, "little"))
+        get_proven_output(KEY.public_key, b"somebody", PROOF[:48] + scalar.to_bytes(32, "little"))
         is None
     )
 
 
 @pytest.mark.parametrize("length", [0, 32, PROOF_BYTES - 1, PROOF_BYTES + 1])
 def test_proof_of_wrong_length_is_rejected(length: int) -> None:
-    assert verify_proof(KEY.public_key, b"somebody", (PROOF + b"\x00")[:length]) is None
+    assert get_proven_output(KEY.public_key, b"somebody", (PROOF + b"\x00")[:length]) is None
 
 
 @pytest.mark.parametrize("point", LOW_ORDER)
 def test_low_or_mixed_order_points_are_rejected_in_keys_and_proofs(point: str) -> None:
     low = bytes.fromhex(point)
-    assert verify_proof(low, b"somebody", PROOF) is None
-    assert verify_proof(KEY.public_key, b"somebody", low + PROOF[32:]) is None
+    assert get_proven_output(low, b"somebody", PROOF) is None
+    assert get_proven_output(KEY.public_key, b"somebody", low + PROOF[32:]) is None
     if point == LOW_ORDER[0]:
         return
     mixed = nacl.bindings.crypto_core_ed25519_add(PROOF[:32], low)
     key = nacl.bindings.crypto_core_ed25519_add(KEY.public_key, low)
-    assert verify_proof(KEY.public_key, b"somebody", mixed + PROOF[32:]) is None
-    assert verify_proof(key, b"somebody", PROOF) is None
+    assert get_proven_output(KEY.public_key, b"somebody", mixed + PROOF[32:]) is None
+    assert get_proven_output(key, b"somebody", PROOF) is None
 
 
 def test_alternative_proof_with_mixed_order_point_is_rejected() -> None:
@@ -115,7 +115,7 @@ def test_alternative_proof_with_mixed_order_point_is_rejected() -> None:
     secret = reference_vrf.secret_scalar(seed)
     proof = reference_vrf.prove_with_gamma(secret, b"somebody", point)
     assert reference_vrf.verify(KEY.public_key, b"somebody", proof) == output_of(PROOF)
-    assert verify_proof(KEY.public_key, b"somebody", proof) is None
+    assert get_proven_output(KEY.public_key, b"somebody", proof) is None
 
 
 def test_seed_of_wrong_length_raises() -> None:

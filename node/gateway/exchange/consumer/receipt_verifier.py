@@ -174,7 +174,7 @@ class ReceiptVerifier:
         if key is None or proofs is None:
             return False
         names = sorted(expected.named)
-        tags = await self.tags.verify(key, line.grant_id, names, proofs.proofs)
+        tags = await self.tags.get_proven_tags(key, line.grant_id, names, proofs.proofs)
         if tags is None:
             return False
         named = {tag: expected.named[name] for tag, name in zip(tags, names, strict=True)}

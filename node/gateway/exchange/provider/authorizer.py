@@ -19,7 +19,7 @@ from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.request_signatures import RequestSignature, summarize_request
 from ledger.errors import Malformed
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from ledger.timestamps import format_time
 from ledger.types import NodeId, PublicKey
 from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
@@ -106,7 +106,9 @@ class RequestAuthorizer:
         if (
             request.ledger_id != self._node.ledger_id
             or not self._may_use_key(sender, signed.key, request.consumer)
-            or not verify(signed.key, summary.statement(self._node.ledger_id), signed.signature)
+            or not is_valid_signature(
+                signed.key, summary.statement(self._node.ledger_id), signed.signature
+            )
         ):
             raise RpcError(
                 "bad-signature", "the request is not signed by its consumer for this ledger"

@@ -70,10 +70,10 @@ class ExportAdapter(Adapter):
         if since is not None:
             # Half of the remaining time, so that a slow check does not fail a finished export.
             timeout_s = max(0.0, deadline_s - time.monotonic()) / 2
-            self.warnings = self._check_nulls(since.field, timeout_s)
+            self.warnings = self._list_null_warnings(since.field, timeout_s)
         return rows
 
-    def _check_nulls(self, field: SourceField, timeout_s: float) -> tuple[str, ...]:
+    def _list_null_warnings(self, field: SourceField, timeout_s: float) -> tuple[str, ...]:
         """Return a warning unless every row within the row filter has a value in the change column.
 
         `since` needs a grant to export that column, so a complete export would show the same.

@@ -5,7 +5,7 @@ from functools import cache
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
-from contracts.consortium import check_department_active
+from contracts.consortium import find_inactive_department_refusal
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.state import receipts_list
@@ -63,8 +63,8 @@ def _is_renewable(view: LedgerView, grant: Grant) -> bool:
         and dataset is not None
         and is_offered(view, dataset)
         and not dataset.is_access_log  # the nodes renew those grants
-        and check_department_active(view, provider) is None
-        and check_department_active(view, grant.consumer) is None
+        and find_inactive_department_refusal(view, provider) is None
+        and find_inactive_department_refusal(view, grant.consumer) is None
     )
 
 

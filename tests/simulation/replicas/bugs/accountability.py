@@ -121,7 +121,7 @@ ACCOUNTABILITY = (
         "key validity is decided by the record's own timestamp",
         "A8",
         (
-            "contracts.state_machine:BlockExecution._check_envelope",
+            "contracts.state_machine:BlockExecution._find_envelope_refusal",
             "if department_of_key(self._state, header.key) != header.department:",
             "from contracts.consortium import get_record_key\n"
             "        known = get_record_key(self._state, header.key)\n"
@@ -145,7 +145,7 @@ ACCOUNTABILITY = (
         "A10",
         (
             "audit.evidence.equivocation:find_equivocations",
-            "return statement.is_valid(signatories[statement.node_id], check)",
+            "return statement.is_valid(signatories[statement.node_id], is_valid_signature)",
             "return True",
         ),
         ("audit.evidence.equivocation:find_equivocations", "assert all(", "assert True or all("),

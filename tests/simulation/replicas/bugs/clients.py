@@ -42,7 +42,7 @@ CLIENTS = (
         "a duplicate record is accepted again",
         "R52",
         (
-            "contracts.state_machine:BlockExecution._check_envelope",
+            "contracts.state_machine:BlockExecution._find_envelope_refusal",
             "if nonce in self._nonces or self._nonce_used(*nonce):",
             "if False:",
         ),

@@ -48,7 +48,7 @@ ELECTIONS = (
         "a sender with a stale term is not told the current one",
         "R6",
         (
-            "consensus.core:Raft._check_term",
+            "consensus.core:Raft._process_term",
             "self._send(sender, m.NewTerm(self._term, self._consents))",
             "pass",
         ),
@@ -122,7 +122,7 @@ ELECTIONS = (
             "self._leading = self._leading if leader is None else None",
         ),
         (
-            "consensus.core:Raft._check_term",
+            "consensus.core:Raft._process_term",
             "if message.term < self._term:",
             "if message.term < self._term and not isinstance(message, m.AppendReply):",
         ),

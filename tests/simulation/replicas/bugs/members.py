@@ -7,7 +7,7 @@ MEMBERS = (
         "a learner's term is trusted like a voter's",
         "member",
         (
-            "consensus.core:Raft._check_term",
+            "consensus.core:Raft._process_term",
             "if sender not in self._configuration.voting and sender != self._leader:",
             "if False:",
         ),

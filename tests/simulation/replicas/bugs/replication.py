@@ -64,8 +64,8 @@ REPLICATION = (
         "an append is accepted without the consistency check",
         "§5.3",
         (
-            "consensus.follower:_validate",
-            "verdict = proposals.check(entry, previous_hash)",
+            "consensus.follower:_evaluate_entries",
+            "verdict = proposals.evaluate(entry, previous_hash)",
             "verdict = EntryVerdict.ACCEPT",
         ),
         (
@@ -142,7 +142,7 @@ REPLICATION = (
         "an acknowledgement from an earlier term is counted",
         "R18",
         (
-            "consensus.core:Raft._check_term",
+            "consensus.core:Raft._process_term",
             "if message.term < self._term:",
             "if message.term < self._term and not isinstance(message, m.AppendReply):",
         ),

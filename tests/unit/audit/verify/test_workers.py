@@ -14,8 +14,8 @@ from support.leveldb_ledger import dataset, grant_request, receipts
 from support.requirements import needs_package
 
 from audit.verify import workers
-from audit.verify.segment_reader import SEGMENT_BYTES_MAX, verify_segments
-from audit.verify.segments import SegmentSubmitter, verify_inline
+from audit.verify.segment_reader import SEGMENT_BYTES_MAX, audit_segments
+from audit.verify.segments import SegmentSubmitter, audit_inline
 from audit.verify.verifier import AuditResult, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool, WorkersUnavailable
 from contracts.exchanges import ReceiptLine, Receipts
@@ -75,7 +75,7 @@ def test_worker_processes_match_inline_verification(branch: Branch) -> None:
         assert audited(branch, submitter).is_valid
         found = audited(bad, submitter)
         assert 1 <= len(multiprocessing.active_children()) <= 2
-    assert found == audited(bad, verify_inline)
+    assert found == audited(bad, audit_inline)
     assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
 
 
@@ -89,7 +89,7 @@ def test_garbage_collector_thresholds_are_restored() -> None:
 @pytest.mark.usefixtures("small")
 def test_worker_crash_is_reported(branch: Branch) -> None:
     with LocalWorkerPool(1) as submitter:
-        submitter(next(segment for segment, _ in verify_segments(branch, verify_inline)))()
+        submitter(next(segment for segment, _ in audit_segments(branch, audit_inline)))()
         [worker] = multiprocessing.active_children()
         worker.kill()
         with pytest.raises(WorkersUnavailable, match="a worker process terminated"):
@@ -133,7 +133,7 @@ def test_dask_cluster_matches_inline_verification(
         DaskCluster(cluster.scheduler_address) as submitter,
     ):
         assert audited(branch, submitter).is_valid
-        assert audited(bad, submitter) == audited(bad, verify_inline)
+        assert audited(bad, submitter) == audited(bad, audit_inline)
         monkeypatch.setattr(workers, "CLUSTER_POLL_INTERVAL_S", 0.1)
         monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
         cluster.scale(0)
@@ -171,7 +171,7 @@ def test_segment_ends_at_byte_limit(branch: Branch) -> None:
     heavy = branch.copy()
     for index in range(14):
         heavy.values[store_keys.attached_key(LeafIndex(index))] = bytes(ATTACHED_BYTES_MAX)
-    sizes = [len(each.leaves) for each, _ in verify_segments(heavy, verify_inline)]
+    sizes = [len(each.leaves) for each, _ in audit_segments(heavy, audit_inline)]
     assert sum(sizes) == branch.replay.tip.tree_size
     assert max(sizes[:-1]) * ATTACHED_BYTES_MAX <= SEGMENT_BYTES_MAX + ATTACHED_BYTES_MAX
 
@@ -190,7 +190,7 @@ def test_lines_of_multiple_grants_are_checked_against_items(branch: Branch) -> N
         other = Branch(consortium)
         other.values[store_keys.leaf_key(LeafIndex(0))] = record.leaf_bytes
         other.values[store_keys.attached_key(LeafIndex(0))] = data
-        [(_, judged)] = verify_segments(other, verify_inline)
+        [(_, judged)] = audit_segments(other, audit_inline)
         assert [code for _, code, _ in judged.findings] == ([] if fault is None else [fault])
 
 

@@ -291,4 +291,4 @@ def test_hosted_department_with_predecessors_genesis_gets_valid_key(tmp_path: Pa
     key = bytes.fromhex(fields["key"])
     ledger_id = parse_genesis_file(genesis_file.read_bytes()).ledger_id
     statement = record_key_statement(ledger_id, department="parks", key=key)
-    assert signatures.verify(key, statement, bytes.fromhex(fields["signature"]))
+    assert signatures.is_valid_signature(key, statement, bytes.fromhex(fields["signature"]))

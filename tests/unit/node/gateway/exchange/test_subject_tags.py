@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from contracts.subjects import subject_tag, tag_proof, verify_tag_proof
+from contracts.subjects import get_proven_tag, subject_tag, tag_proof
 from ledger.vrf import VrfKey
 from node.gateway.exchange import subject_tags
 from node.gateway.exchange.subject_tags import TagVerifier
@@ -25,20 +25,20 @@ def test_large_proof_batches_are_verified_in_one_thread_at_a_time(
         active_threads.add(threading.get_ident())
         concurrency.append(len(active_threads))
         try:
-            return verify_tag_proof(*proof)
+            return get_proven_tag(*proof)
         finally:
             active_threads.discard(threading.get_ident())
 
     async def verify_batch(verifier: TagVerifier, first: int) -> None:
         people = [f"SYN-{number}" for number in range(first, first + 10)]
         proofs = b"".join([tag_proof(KEY, GRANT, each) for each in people])
-        tags = await verifier.verify(KEY.public_key, GRANT, people, proofs)
+        tags = await verifier.get_proven_tags(KEY.public_key, GRANT, people, proofs)
         assert tags == [subject_tag(KEY, GRANT, each) for each in people]
 
     async def scenario() -> None:
         verifier = TagVerifier()
         await asyncio.gather(*(verify_batch(verifier, first) for first in range(0, 60, 10)))
 
-    monkeypatch.setattr(subject_tags, "verify_tag_proof", watched)
+    monkeypatch.setattr(subject_tags, "get_proven_tag", watched)
     asyncio.run(scenario())
     assert len(concurrency) == 60 and max(concurrency) == 1

@@ -46,6 +46,7 @@ from node.privacy.usage_index.tree import (
     find_omitted_access,
     get_index_entry,
     get_index_summary,
+    get_matching_tags,
     has_staged,
     iter_pending_batches,
     prove_access_list,
@@ -54,7 +55,6 @@ from node.privacy.usage_index.tree import (
     read_receipt,
     read_terms,
     stage_batch,
-    verify_opened_tags,
 )
 from node.replication.replica import ports
 from node.replication.storage.ledger_view import LedgerView
@@ -148,7 +148,7 @@ class Registry:
         openings = []
         for pending in batch.receipts:
             opened = self.opened.get(pending.receipt.exchange_id)
-            is_valid = verify_opened_tags(CITY.ledger_id, pending.receipt, opened) is not None
+            is_valid = get_matching_tags(CITY.ledger_id, pending.receipt, opened) is not None
             openings.append(opened if is_valid else None)
         return openings
 
@@ -541,7 +541,7 @@ def test_subject_access_list_is_checked_against_indexed_grants(
     whole = VerifiableAccessLog(
         PERIOD, UNTIL_MS, covered, ("ada",), (found,), read_terms(store.get, found)
     )
-    assert whole.check(view, "health", ["ada"], known)
+    assert whole.evaluate(view, "health", ["ada"], known)
     less = msgspec.structs.replace(whole, accesses=(found[:1],))
     shorter = msgspec.structs.replace(covered, accesses=covered.accesses[:1])
     for wrong, people in (
@@ -554,12 +554,12 @@ def test_subject_access_list_is_checked_against_indexed_grants(
         (whole, ["eve"]),
     ):
         with pytest.raises(ProofMismatch):
-            wrong.check(view, "health", people, known)
+            wrong.evaluate(view, "health", people, known)
     for provider, published in (("health", None), ("housing", known)):
         with pytest.raises(ProofMismatch):
-            whole.check(view, provider, ["ada"], published)
+            whole.evaluate(view, provider, ["ada"], published)
     registry.write("health", ("subjects.key", SubjectsKey(grants[1], 2, TAG_KEY)))
-    assert not less.check(LedgerView(ledger), "health", ["ada"], known), "its key was lost"
+    assert not less.evaluate(LedgerView(ledger), "health", ["ada"], known), "its key was lost"
     first = found[0].access_list.accesses[0][:34]
     assert read_access(ledger.get, grants[0], first).line.grant_id == grants[0]
     for grant_id, invented in (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledger.signatures import Signer, verify
+from ledger.signatures import Signer, is_valid_signature
 from ledger.statements import key_recovery_statement, record_key_statement
 from node.admin.init import init_node
 from node.errors import IdentityInvalid, Unavailable
@@ -28,7 +28,7 @@ def test_keys_are_private_and_survive_reload(tmp_path: Path) -> None:
     assert again.node_id == created.node_id and again.record_key == created.record_key
     assert again.derive("x", b"a", b"b") == created.derive("x", b"a", b"b")
     assert again.derive("x", b"ab", b"") != created.derive("x", b"a", b"b")
-    assert verify(created.node_id, b"text", again.sign_checkpoint(b"text"))
+    assert is_valid_signature(created.node_id, b"text", again.sign_checkpoint(b"text"))
 
 
 def test_repr_contains_no_secrets(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_next_record_key_replaces_current_key(tmp_path: Path) -> None:
     assert load_identity(tmp_path).record_key == before.record_key
     key = bytes.fromhex(generated["key"])
     statement = record_key_statement(bytes(32), department="health", key=key)
-    assert verify(key, statement, bytes.fromhex(generated["signature"]))
+    assert is_valid_signature(key, statement, bytes.fromhex(generated["signature"]))
     recovery = Signer(bytes(32))
     generated = generate_record_key(
         tmp_path, ledger_id=bytes(32), department="health", holder="node", recovery=recovery
@@ -125,8 +125,10 @@ def test_next_record_key_replaces_current_key(tmp_path: Path) -> None:
     statement = key_recovery_statement(
         bytes(32), department="health", key=key, holder="node", signed_ms=generated["signed_ms"]
     )
-    assert verify(key, statement, bytes.fromhex(generated["signature"]))
-    assert verify(recovery.public_key, statement, bytes.fromhex(generated["recovery_signature"]))
+    assert is_valid_signature(key, statement, bytes.fromhex(generated["signature"]))
+    assert is_valid_signature(
+        recovery.public_key, statement, bytes.fromhex(generated["recovery_signature"])
+    )
     used = activate_record_key(tmp_path, is_accepted=lambda named: named == key)
     assert used == (before.record_key.hex(), generated["key"])
     after = load_identity(tmp_path)

@@ -9,7 +9,7 @@ from contracts.grants import GrantApprove, GrantDecision
 from contracts.state import setting_key
 from ledger import store_keys
 from ledger.records import DOCUMENT_BYTES_MAX
-from ledger.signatures import verify
+from ledger.signatures import is_valid_signature
 from node.replication.credentials.identity import Identity, create_identity
 from node.replication.credentials.record_signer import (
     CACHE_BYTES_MAX,
@@ -56,7 +56,7 @@ def test_idempotency_key_identifies_one_record(tmp_path: Path) -> None:
     identity, store, clock = create_identity(tmp_path / "keys"), _Store(), _Clock()
     signer = make_signer(identity, store, clock)
     first = signer.build(draft(1), idempotency=("app", "k"))
-    assert verify(identity.record_key, first.statement(), first.signature)
+    assert is_valid_signature(identity.record_key, first.statement(), first.signature)
     clock.time_ms += 500
     assert signer.build(draft(1), idempotency=("app", "k")) is first
     assert signer.build(draft(1), idempotency=("app", "other")).record_id != first.record_id

@@ -131,7 +131,7 @@ def test_thread_error_is_reported_but_cancellation_is_not(
         error: asyncio.Future[Exception] = loop.create_future()
         pool = SignaturePool(answers.append, on_error=error.set_result)
         with monkeypatch.context() as patch:
-            patch.setattr(signature_pool, "check_all", none_left)
+            patch.setattr(signature_pool, "run_jobs", none_left)
             pool.enqueue(many)
             assert pool.dispatch() == []
             async with asyncio.timeout(20):
