@@ -20,6 +20,8 @@ from typing import Any, TypeVar
 
 from anyio import CancelScope
 
+from node.system.futures import shield
+
 Result = TypeVar("Result")
 _Job = tuple[Future[Any], Callable[[], Any]]
 
@@ -150,7 +152,7 @@ async def in_thread(
     loop = asyncio.get_running_loop()
     future = loop.run_in_executor(None, call) if job is None else asyncio.wrap_future(job)
     try:
-        return await asyncio.shield(future)
+        return await shield(future)
     except asyncio.CancelledError:
         if job is not None:
             job.cancel()  # has no effect once the function has started

@@ -43,6 +43,7 @@ from node.replication.replica import ports
 from node.replication.runtime.department_rpc import call_node, list_siblings
 from node.replication.runtime.node import Node, OutcomeUnknown
 from node.replication.storage.scope_schedule import Scope
+from node.system.futures import shield
 from node.system.threads import in_thread
 
 NO_SUBJECTS = bytes(32)
@@ -133,7 +134,7 @@ class TagKeys:
             lookup = asyncio.create_task(self._load_or_create(grant.grant_id))
             self._lookups[grant.grant_id] = lookup
             lookup.add_done_callback(lambda _: self._lookups.pop(grant.grant_id))
-        return await asyncio.shield(lookup)
+        return await shield(lookup)
 
     def load_stored(self, public_key: bytes) -> VrfKey | None:
         """Return a private key, or None if the vault lacks it. Blocking and thread-safe."""

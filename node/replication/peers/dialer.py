@@ -26,6 +26,7 @@ from ledger.errors import Malformed
 from node.config import parse_address
 from node.errors import LocalizedText
 from node.replication.peers.frames import PEER_ERRORS
+from node.system.futures import shield
 from node.system.listener import to_dialable_host
 
 Address = tuple[int, Any]
@@ -83,7 +84,7 @@ class Resolver:
             lookup = self._lookups[host_port] = asyncio.create_task(self._look_up(host, port))
             lookup.add_done_callback(partial(self._on_lookup_done, host_port))
         async with asyncio.timeout(timeout_s):
-            return await asyncio.shield(self._lookups[host_port])
+            return await shield(self._lookups[host_port])
 
     def close(self) -> None:
         """Cancel all lookups."""

@@ -7,6 +7,7 @@ exchanges, while an idle node writes at once.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
+from node.system.futures import shield
 from node.system.threads import in_thread
 
 DEFERRED_WRITE_DELAY_S = 0.2
@@ -41,7 +42,7 @@ class GroupCommitWriter:
         if self._next_write is None:
             self._next_write = asyncio.get_running_loop().create_future()
             self._next_write.add_done_callback(_retrieve_exception)
-        future = asyncio.shield(self._next_write)
+        future = shield(self._next_write)
         future.add_done_callback(_retrieve_exception)
         if self._task is None:
             self._task = asyncio.create_task(self._run())

@@ -34,6 +34,7 @@ from node.replication.replica.messages import PEER_MESSAGE, BlocksRequest, Certi
 from node.replication.runtime.node import Node
 from node.replication.sync.trust_anchor import AnchorUpdater
 from node.system.files import write_atomically
+from node.system.futures import shield
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
@@ -173,7 +174,7 @@ class BlockFetcher:
 
     async def _save_members_shielded(self) -> None:
         self._save_task = asyncio.create_task(self._save_members())
-        await asyncio.shield(self._save_task)
+        await shield(self._save_task)
 
     async def _poll(self) -> None:
         for address in self.fallback_addresses:

@@ -28,6 +28,7 @@ from node.config import HttpSection
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.protocols.headers import is_gzip
 from node.system.disconnects import watch_client
+from node.system.futures import shield
 from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
 from node.web.handlers.client_address import client_address
@@ -240,7 +241,7 @@ class AdmissionMiddleware:
         if self._console is None:
             assert self._make_console is not None
             self._console = asyncio.ensure_future(self._make_console(self._department))
-        console = await asyncio.shield(self._console)
+        console = await shield(self._console)
         headers = Headers(scope=scope)
         cookies = headers.get("cookie", "")
         user = console.get_session(cookies)
@@ -268,7 +269,7 @@ class AdmissionMiddleware:
         """Return the request's department and token. Raises Problem if it has no valid token."""
         authorization = headers.get("authorization", "")
         if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):
-            console = await asyncio.shield(self._console)
+            console = await shield(self._console)
             user = console.get_session(headers.get("cookie", ""))
             if user is not None:
                 return user.department, user.token

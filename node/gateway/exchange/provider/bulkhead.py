@@ -30,6 +30,7 @@ from typing import Literal, TypeVar
 
 from node.gateway.sources.base import CONCURRENCY_MAX
 from node.replication.runtime.metrics import Metrics
+from node.system.futures import shield
 from node.system.threads import DaemonThreadPool
 
 NODE_SLOTS_MAX = 4 * CONCURRENCY_MAX
@@ -257,7 +258,7 @@ class Slot:
             self._bulkhead.release(self._request)
 
         future.add_done_callback(finish)
-        return asyncio.shield(future)
+        return shield(future)
 
     def close(self) -> None:
         """Free the slot, unless a thread has taken it over."""

@@ -20,6 +20,7 @@ from starlette.responses import StreamingResponse
 
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.system.futures import shield
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.handlers.record_descriptions import RecordDescriber
@@ -94,7 +95,7 @@ class EventFeed:
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
             task = asyncio.create_task(self._read(query, token, department))
             self._cache[query] = task
-        return await asyncio.shield(task)
+        return await shield(task)
 
     async def _read(self, query: _BatchQuery, token: Token, department: str) -> EventBatch:
         view = self._node.view()
