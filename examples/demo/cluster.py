@@ -1,6 +1,7 @@
 """A local cluster of node processes: bootstrap, start, kill, restart and clean-up."""
 
 import itertools
+import json
 import os
 import random
 import shlex
@@ -39,8 +40,8 @@ CHINESE_TITLES = {
     "Transport Bureau": "交通局",
 }
 
-ERROR_LINES = 60
-"""Maximum number of log lines to print per node when the demo fails."""
+ERROR_LINES = 12
+"""Maximum number of lines of a traceback to print per node when the demo fails."""
 
 
 class DemoFailed(Exception):
@@ -163,12 +164,21 @@ class Department:
                 start_new_session=True,
             )
 
-    def errors(self) -> list[str]:
-        """Return up to `ERROR_LINES` log lines, starting at the first error."""
+    def read_first_error(self) -> list[str]:
+        """Return the first error in `node.log`, with the end of its traceback."""
         path = self.folder / "node.log"
         log = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
-        _, marker, rest = log.partition("[error")
-        return (marker + rest).splitlines()[:ERROR_LINES]
+        plain_lines = []  # from a crash, or from a failure before logging was set up
+        for line in log.splitlines():
+            try:
+                entry = dict(json.loads(line))
+            except (ValueError, TypeError):
+                plain_lines.append(line)
+                continue
+            if entry.get("level") in ("error", "critical"):
+                traceback = entry.pop("exception", "").splitlines()
+                return [json.dumps(entry, ensure_ascii=False), *traceback[-ERROR_LINES:]]
+        return plain_lines[-ERROR_LINES:]
 
     def kill(self) -> None:
         """Kill the process with SIGKILL."""
@@ -343,6 +353,17 @@ class Cluster:
             if status["role"] == "leader":
                 return department
         raise DemoFailed("there is no leader")
+
+    def describe_failure(self) -> str:
+        """Return each node's first error, and the location of the logs."""
+        lines = [
+            f"{name}: {line}"
+            for name, department in self.departments.items()
+            for line in department.read_first_error()
+        ]
+        lines.append(f"The logs are kept in {self.folder}/*/node.log")
+        lines.append(f"Delete them with: rm -r {shlex.quote(str(self.folder))}")
+        return "\n".join(lines)
 
     def close(self) -> None:
         """Stop all processes that the cluster started."""

@@ -53,12 +53,15 @@ class Story:
 
 
 def run_demo(*, keep: bool) -> int:
-    """Run all scenes, and return the exit code. With `keep`, leave the cluster running."""
+    """Run all scenes, and return the exit code. With `keep`, leave the cluster running.
+
+    After a failure, the nodes are stopped and their files are kept.
+    """
     folder = Path(tempfile.mkdtemp(prefix="concordat-demo-"))
     cluster = Cluster(folder, trust_clock=True)
     interrupts = (signal.SIGINT, signal.SIGTERM)
     previous = [signal.signal(number, signal.default_int_handler) for number in interrupts]
-    is_kept = False
+    is_kept = has_failed = False
     try:
         story = Story(cluster, Summary())
         for number, scene in enumerate(SCENES, start=1):
@@ -74,18 +77,21 @@ def run_demo(*, keep: bool) -> int:
     except KeyboardInterrupt:
         echo("interrupted; cleaning up")
         return 130
-    except (DemoFailed, CommandError) as error:
+    except Exception as error:
+        has_failed = True
+        if not isinstance(error, DemoFailed | CommandError):
+            raise
         echo(f"FAILED: {error}")
-        for department in cluster.departments.values():
-            for line in department.errors():
-                echo(f"       {department.name}: {line}")
         return 1
     finally:
         for number, handler in zip(interrupts, previous, strict=True):
             signal.signal(number, handler)
         if not is_kept:
             cluster.close()
-            shutil.rmtree(folder, ignore_errors=True)
+            if has_failed:
+                print(cluster.describe_failure())
+            else:
+                shutil.rmtree(folder, ignore_errors=True)
 
 
 def found_consortium(story: Story) -> None:

@@ -36,6 +36,7 @@ def main(count: int, departments: int, minutes: float, locale: str, host: str) -
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     town = Town(folder, departments, language=LOCALES[locale])
     _ = town.translator
+    has_failed = True  # only Ctrl-C ends a city that works
     try:
         residents = generate_people(count, _.tag)
         town.launch(residents, click.echo, host)
@@ -49,6 +50,7 @@ def main(count: int, departments: int, minutes: float, locale: str, host: str) -
             day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward, _.tag)
             asyncio.run(day.run(minutes * 60, click.echo))
     except KeyboardInterrupt:
+        has_failed = False
         click.echo("\n" + _("stopping the city"))
     except (DemoFailed, CommandError) as error:
         raise click.ClickException(str(error)) from None
@@ -56,7 +58,10 @@ def main(count: int, departments: int, minutes: float, locale: str, host: str) -
         for number in (signal.SIGINT, signal.SIGTERM):  # a second Ctrl-C would orphan processes
             signal.signal(number, signal.SIG_IGN)
         town.close()
-        shutil.rmtree(folder, ignore_errors=True)
+        if has_failed:
+            click.echo(town.describe_failure(), err=True)
+        else:
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 def format_instructions(town: Town) -> str:

@@ -136,3 +136,38 @@ def test_interrupted_demo_cleans_up(folder: Path) -> None:
     while processes_of(str(folder)):
         assert time.monotonic() < deadline, "processes are left"
     assert [path.name for path in folder.glob("concordat-*")] == []
+
+
+PLATFORM_FAULT = """
+import sys
+
+if "run" in sys.orig_argv and "--config" in sys.orig_argv:
+    from concurrent.futures import ThreadPoolExecutor
+
+    create = ThreadPoolExecutor.__init__
+
+    def fail(self, max_workers=None, *arguments, **options):
+        if max_workers is None:
+            raise RuntimeError("cannot start a thread pool")
+        create(self, max_workers, *arguments, **options)
+
+    ThreadPoolExecutor.__init__ = fail
+"""
+
+
+@pytest.mark.timeout(600)
+def test_failed_demo_shows_the_cause_and_keeps_the_logs(folder: Path) -> None:
+    (folder / "sitecustomize.py").write_text(PLATFORM_FAULT)
+    settings = {"TMPDIR": str(folder), "PYTHONPATH": f"{folder}:{PROJECT / 'examples'}"}
+    done = subprocess.run(
+        [sys.executable, "-m", "demo"],
+        capture_output=True,
+        text=True,
+        env=os.environ | settings,
+        check=False,
+    )
+    assert done.returncode == 1
+    assert "RuntimeError: cannot start a thread pool" in done.stdout
+    [kept] = folder.glob("concordat-demo-*")
+    assert f"{kept}/*/node.log" in done.stdout and len(list(kept.glob("*/node.log"))) == 5
+    assert processes_of(str(folder)) == []

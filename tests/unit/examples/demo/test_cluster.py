@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from demo.cluster import ERROR_LINES, DemoFailed, Department, free_ports
+from demo.cluster import DemoFailed, Department, free_ports
 from support.ports import partition_ports
 
 
@@ -42,10 +42,10 @@ def test_subprocess_keeps_to_the_ports_of_its_worker(ports: list[int], project: 
     assert output.strip() == str(ports[5:10])
 
 
-def test_failed_demo_shows_node_log_from_first_error(tmp_path: Path) -> None:
+def test_failure_shows_the_error_of_a_node_that_cannot_start(tmp_path: Path) -> None:
     node = Department("health", tmp_path, 8400, 7400)
-    assert node.errors() == []
-    told = ["12:00 [info     ] node started", "12:01 [error    ] a batch failed", "Traceback"]
-    (tmp_path / "node.log").write_text("\n".join(told + ["more"] * ERROR_LINES))
-    assert node.errors()[:2] == ["[error    ] a batch failed", "Traceback"]
-    assert len(node.errors()) == ERROR_LINES
+    assert node.read_first_error() == []
+    (tmp_path / "node.toml").write_text("[node")
+    node.start()
+    assert node.process is not None and node.process.wait() != 0
+    assert "node.toml" in "".join(node.read_first_error())
