@@ -50,6 +50,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+pytest_plugins = ["support.external_data"]
+
 # As in tests/conftest.py: a timeout on a busy machine must not count as a killed mutant.
 settings.register_profile(
     "mutants",
@@ -60,11 +62,6 @@ settings.register_profile(
     suppress_health_check=list(HealthCheck),
 )
 settings.load_profile("mutants")
-
-
-@pytest.fixture(scope="session")
-def shared() -> Path:
-    return Path("$root").parent / "shared"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

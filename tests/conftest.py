@@ -21,7 +21,7 @@ PROJECT = Path(__file__).resolve().parent.parent
 # Failed assertions in shared harnesses show their values, like those in test modules.
 pytest.register_assert_rewrite("support", "conformance.differential.comparison")
 
-pytest_plugins = ["support.midnight"]
+pytest_plugins = ["support.external_data", "support.midnight"]
 
 # Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
 os.environ.pop("COLUMNS", None)
@@ -134,15 +134,6 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def seed(pytestconfig: pytest.Config) -> int:
     """Provide `--hypothesis-seed` (default 0), so that one number reproduces a whole run."""
     return int(pytestconfig.getoption("hypothesis_seed") or 0)
-
-
-@pytest.fixture(scope="session")
-def shared() -> Path:
-    """Provide the directory of shared test data next to this checkout, or skip the test."""
-    directory = PROJECT.parent / "shared"
-    if not directory.is_dir():
-        pytest.skip("no directory of shared test data next to this checkout")
-    return directory
 
 
 @pytest.fixture(scope="session")

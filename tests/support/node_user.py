@@ -12,6 +12,8 @@ from typing import NamedTuple, TypeVar, cast
 import click
 from click.testing import CliRunner
 
+from support.requirements import needs_public_installation
+
 NODE_USER = 65534
 
 Value = TypeVar("Value")
@@ -68,6 +70,7 @@ def public_directory() -> Iterator[Path]:
 
 
 def give_to_node_user(directory: Path) -> None:
+    needs_public_installation()
     for path in (directory, *directory.rglob("*")):
         os.chown(path, NODE_USER, NODE_USER)
 

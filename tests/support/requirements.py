@@ -4,6 +4,7 @@ import importlib.util
 import os
 import shutil
 import socket
+import stat
 from pathlib import Path
 from typing import NoReturn
 
@@ -27,6 +28,14 @@ def needs_root() -> None:
     """Require the test to run as root."""
     if os.geteuid() != 0:
         skip_or_fail("requires root for mounts, namespaces, devices or file ownership")
+
+
+def needs_public_installation() -> None:
+    """Require that other users can read this checkout and Python, as a node's user must."""
+    for file in (__file__, os.__file__):
+        for folder in Path(file).resolve().parents:
+            if not folder.stat().st_mode & stat.S_IXOTH:
+                skip_or_fail(f"runs code as another user, who cannot enter {folder}")
 
 
 def needs_device(path: str) -> None:

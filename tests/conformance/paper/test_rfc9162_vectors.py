@@ -17,9 +17,9 @@ def cases(folder: Path) -> list[dict]:
     return [json.loads(path.read_text()) for path in sorted(folder.rglob("*.json"))]
 
 
-def test_inclusion_vectors_give_expected_result(shared: Path) -> None:
+def test_inclusion_vectors_give_expected_result(external_data: Path) -> None:
     judged = 0
-    for case in cases(shared / "vectors/merkle-testdata/testdata/inclusion"):
+    for case in cases(external_data / "vectors/merkle-testdata/testdata/inclusion"):
         try:
             check_inclusion(
                 leaf_hash=raw(case["leafHash"]),
@@ -36,9 +36,9 @@ def test_inclusion_vectors_give_expected_result(shared: Path) -> None:
     assert judged == 98
 
 
-def test_consistency_vectors_give_expected_result(shared: Path) -> None:
+def test_consistency_vectors_give_expected_result(external_data: Path) -> None:
     judged = 0
-    for case in cases(shared / "vectors/merkle-testdata/testdata/consistency"):
+    for case in cases(external_data / "vectors/merkle-testdata/testdata/consistency"):
         try:
             check_consistency(
                 old_size=TreeSize(case["size1"]),

@@ -223,7 +223,7 @@ def test_publishing_stops_at_an_optional_column_that_never_arrives(run_with: Run
 
 @pytest.mark.interop
 def test_recipe_sends_valid_requests_for_the_published_interface(
-    api: JsonApi, run_with: Runner, shared: Path, tmp_path: Path
+    api: JsonApi, run_with: Runner, external_data: Path, tmp_path: Path
 ) -> None:
     async def scenario(city: Departments) -> None:
         for name in ("persons", "children", "occupants"):
@@ -234,7 +234,7 @@ def test_recipe_sends_valid_requests_for_the_published_interface(
     # The probe also sends values that nobody has, and the register may reject them.
     bodies = [each for each in bodies if not re.search("concordat0probe|-1", json.dumps(each))]
     assert len(bodies) == 4
-    description = shared / "data/service-interfaces/nl-brp-personen/openapi.yaml"
+    description = external_data / "data/service-interfaces/nl-brp-personen/openapi.yaml"
     document = yaml.safe_load(description.read_bytes())
     # Prism validates nothing if it cannot compile a pattern, as with this unused parameter.
     del document["components"]["schemas"]["GeslachtsnaamFilter"]["pattern"]

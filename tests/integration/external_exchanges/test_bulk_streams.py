@@ -17,7 +17,6 @@ from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster
 from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_cluster
-from support.paths import PROJECT
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
 from contracts.access_modes import TABLE_MODES
@@ -354,23 +353,19 @@ def test_x_road_exchanges_are_receipted_and_acknowledged_once(tmp_path: Path) ->
     run(tmp_path, scenario)
 
 
-REAL = PROJECT.parent / "shared/data/xroad-metrics"
-
-
-def real_records() -> list[object]:
+def real_records(directory: Path) -> list[object]:
     """Return all available records from an X-Road instance's logs and open data."""
-    texts = [file.read_text(encoding="utf-8") for file in sorted(REAL.rglob("*.json"))]
-    for file in sorted(REAL.rglob("get_harvest_all.yaml")):
+    texts = [file.read_text(encoding="utf-8") for file in sorted(directory.rglob("*.json"))]
+    for file in sorted(directory.rglob("get_harvest_all.yaml")):
         recorded = yaml.safe_load(file.read_text(encoding="utf-8"))["interactions"]
         texts += [each["response"]["body"]["string"] for each in recorded]
     return [value for text in texts for value in iter_records(text)]
 
 
-@pytest.mark.skipif(not REAL.is_dir(), reason="../shared is not here")
 def test_real_x_road_records_are_imported_once_or_rejected_with_reason(
-    tmp_path: Path,
+    tmp_path: Path, external_data: Path
 ) -> None:
-    values = real_records()
+    values = real_records(external_data / "data/xroad-metrics")
     halves = [half for half in map(parse_record, values) if isinstance(half, MonitoringRecord)]
     refusals = {"failed": 10, "contradiction": 22}
     expected = {

@@ -71,8 +71,8 @@ BSN = ResidentNumber("BSN", ("[0-9]{9}", "SYN-[0-9]{4}"))  # the second is for t
 CHILD, MOTHER, STRANGER = "999990019", "999990020", "999990032"
 
 
-def locate_description(shared: Path, name: str) -> Path:
-    return shared / "data" / "service-interfaces" / name / "openapi.yaml"
+def locate_description(external_data: Path, name: str) -> Path:
+    return external_data / "data" / "service-interfaces" / name / "openapi.yaml"
 
 
 def add_source(folder: Path, name: str, description: Path, url: str) -> None:
@@ -151,9 +151,9 @@ def summarize(response: httpx2.Response) -> tuple[int, str | None, bytes]:
 
 @pytest.mark.parametrize("name", COUNTS)
 def test_client_gets_same_responses_directly_and_through_nodes(
-    cluster: Cluster, shared: Path, name: str, tmp_path: Path
+    cluster: Cluster, external_data: Path, name: str, tmp_path: Path
 ) -> None:
-    description = locate_description(shared, name)
+    description = locate_description(external_data, name)
     proposal = propose_service(description.read_bytes(), identifiers=IDENTIFIERS.get(name, ()))
     assert proposal.skipped == ()
     samples = list(Sampler(yaml.safe_load(description.read_bytes())).iter_requests())
@@ -191,10 +191,10 @@ def test_client_gets_same_responses_directly_and_through_nodes(
 
 
 def test_parent_returned_by_population_register_sees_the_access(
-    shared: Path, tmp_path: Path
+    external_data: Path, tmp_path: Path
 ) -> None:
     name = "nl-brp-personen"
-    description = locate_description(shared, name)
+    description = locate_description(external_data, name)
     proposal = propose_service(description.read_bytes(), identifiers=["burgerservicenummer"])
     reviews = correct_in_bulk(proposal, start_review(proposal), BulkCorrections(read=["Personen"]))
     proposal = replace(proposal, description=apply_review(proposal, reviews))

@@ -152,9 +152,9 @@ def call_every_operation(client: Any, url: str) -> dict[str, tuple[int, str, byt
 
 @pytest.mark.interop
 def test_zeep_gets_the_same_responses_directly_and_through_two_nodes(
-    tmp_path: Path, shared: Path
+    tmp_path: Path, external_data: Path
 ) -> None:
-    interfaces = shared / "data" / "service-interfaces"
+    interfaces = external_data / "data" / "service-interfaces"
     wsdl = interfaces / "ee-registers" / "liiklusregister.wsdl"
     proposal = propose_service(
         wsdl.read_bytes(), identifiers=["isikukood"], subject_kind="local", xroad_id=PROVIDER

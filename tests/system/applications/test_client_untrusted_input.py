@@ -43,8 +43,8 @@ READERS: dict[str, Callable[[bytes], object]] = {
 }
 
 
-def test_client_and_node_accept_same_signatures(shared: Path) -> None:
-    path = shared / "vectors" / "cctv-ed25519" / "ed25519" / "ed25519vectors.json"
+def test_client_and_node_accept_same_signatures(external_data: Path) -> None:
+    path = external_data / "vectors" / "cctv-ed25519" / "ed25519" / "ed25519vectors.json"
     cases = json.loads(path.read_text())
     assert len(cases) == 914
     for case in cases:

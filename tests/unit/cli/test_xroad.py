@@ -1,12 +1,12 @@
 """X-Road monitoring import: every record is either used or rejected with a reason."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.paths import PROJECT
 
 from cli.xroad import (
     REASONS,
@@ -22,8 +22,6 @@ from contracts.external_exchanges import parse_external_exchange
 GRANT = "ab" * 32
 CLIENT = "ee-dev/COM/11022625/ef-dev-gas"
 SERVICE = "ee-dev/COM/11022625/ef-dev-adm/estfeedData"
-
-REAL = PROJECT.parent / "shared/data/xroad-metrics/integration_tests/ci_anonymizer/data"
 
 
 def record(side: str = "Client", message: str = "m-1", **changes: Any) -> dict[str, Any]:
@@ -151,12 +149,12 @@ def test_any_input_is_used_or_rejected_with_known_reason(values: list[Any]) -> N
         assert set(found.refused) <= set(REASONS)
 
 
-@pytest.mark.skipif(not REAL.is_dir(), reason="../shared is not here")
-def test_real_xroad_records_are_paired_or_explained() -> None:
+def test_real_xroad_records_are_paired_or_explained(external_data: Path) -> None:
+    directory = external_data / "data/xroad-metrics/integration_tests/ci_anonymizer/data"
     values = [
         value
         for name in ("clean_documents", "more_clean_documents", "clean_processing_documents")
-        for value in iter_records((REAL / f"{name}.json").read_text(encoding="utf-8"))
+        for value in iter_records((directory / f"{name}.json").read_text(encoding="utf-8"))
     ]
     halves = [half for half in map(parse_record, values) if isinstance(half, MonitoringRecord)]
     grants = {(half.client, half.service): {"grant_id": GRANT} for half in halves}

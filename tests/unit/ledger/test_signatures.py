@@ -23,9 +23,11 @@ def is_valid_key(public_key: bytes) -> bool:
 
 
 def test_accepted_cctv_vectors_have_no_edge_case_flags(
-    shared: Path,
+    external_data: Path,
 ) -> None:
-    cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
+    cases = json.loads(
+        (external_data / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text()
+    )
     accepted = [
         tuple(case["flags"] or ())
         for case in cases
@@ -39,9 +41,11 @@ def test_accepted_cctv_vectors_have_no_edge_case_flags(
 
 
 def test_verification_is_cofactorless_and_rejects_low_order_and_non_canonical(
-    shared: Path,
+    external_data: Path,
 ) -> None:
-    cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
+    cases = json.loads(
+        (external_data / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text()
+    )
     refused_flags = {
         "low_order_A",
         "low_order_R",
@@ -57,8 +61,8 @@ def test_verification_is_cofactorless_and_rejects_low_order_and_non_canonical(
         assert not (judged and refused_flags & set(case["flags"] or ())), case["number"]
 
 
-def test_wycheproof_vectors_give_expected_results(shared: Path) -> None:
-    path = shared / "vectors/wycheproof/testvectors_v1/ed25519_test.json"
+def test_wycheproof_vectors_give_expected_results(external_data: Path) -> None:
+    path = external_data / "vectors/wycheproof/testvectors_v1/ed25519_test.json"
     content = json.loads(path.read_text())
     judged = 0
     for group in content["testGroups"]:
@@ -124,8 +128,10 @@ def test_low_order_or_non_canonical_keys_cannot_be_enrolled(public_key: bytes) -
         check_public_key(public_key)
 
 
-def test_mixed_order_key_cannot_be_enrolled(shared: Path) -> None:
-    cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
+def test_mixed_order_key_cannot_be_enrolled(external_data: Path) -> None:
+    cases = json.loads(
+        (external_data / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text()
+    )
     mixed = [case for case in cases if "low_order_component_A" in (case["flags"] or ())]
     assert mixed
     assert not any(is_valid_key(bytes.fromhex(case["key"])) for case in mixed)

@@ -134,7 +134,7 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
     ],
 )
 def test_files_of_estonian_public_bodies(
-    shared: Path, name: str, header_lines: int | None, first: tuple[str, str]
+    external_data: Path, name: str, header_lines: int | None, first: tuple[str, str]
 ) -> None:
-    settings, _, rows = propose(shared / "data" / "estonia-opendata" / "downloads" / name)
+    settings, _, rows = propose(external_data / "data" / "estonia-opendata" / "downloads" / name)
     assert (settings.get("header_lines"), rows[0][:2]) == (header_lines, first)

@@ -195,8 +195,8 @@ def test_suffix_that_fastapi_generates_is_removed_from_the_name() -> None:
     assert propose_one({"operationId": "list_permits_a_get"}).name == "list_permits"
 
 
-def test_every_operation_of_the_real_descriptions_fits(shared: Path) -> None:
-    real = shared / "data/service-interfaces"
+def test_every_operation_of_the_real_descriptions_fits(external_data: Path) -> None:
+    real = external_data / "data/service-interfaces"
     files = [*real.glob("*/*.yaml"), *real.glob("*/*.wsdl")]
     proposals = {file.parent.name: propose(file.read_bytes()) for file in files}
     assert not any(proposal.skipped for proposal in proposals.values())

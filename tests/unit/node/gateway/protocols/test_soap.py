@@ -219,9 +219,9 @@ def test_responses_faults_and_root_parts_are_searched() -> None:
     assert respond(b"", "") == set()
 
 
-def test_real_xroad_messages_pass_unchanged(shared: Path) -> None:
+def test_real_xroad_messages_pass_unchanged(external_data: Path) -> None:
     def read(name: str) -> bytes:
-        return (shared / "data/service-interfaces/xroad-messages" / name).read_bytes()
+        return (external_data / "data/service-interfaces/xroad-messages" / name).read_bytes()
 
     assert parse(read("personDetailsRequest.xml")).call.subjects == ("1235",)
     assert respond(read("personDetailsResponse.xml")) == {"1235"}

@@ -1,22 +1,19 @@
 """`csv_files`: files that Estonian public bodies have published."""
 
 import csv
+from pathlib import Path
 from typing import Any
 
 import pytest
-from support.paths import PROJECT
 
 from contracts.catalogue import Query, SourceField
 from node.gateway.sources.config import load_sources
-
-DOWNLOADS = PROJECT.parent / "shared/data/estonia-opendata/downloads"
 
 
 def without_header(columns: int) -> dict[str, Any]:
     return {"column_names": ["code", *(f"column_{index}" for index in range(1, columns))]}
 
 
-@pytest.mark.skipif(not DOWNLOADS.is_dir(), reason="the published files are not available")
 @pytest.mark.parametrize(
     ("name", "settings", "lines_above"),
     [
@@ -30,11 +27,14 @@ def without_header(columns: int) -> dict[str, Any]:
         ("meetmedmeasures.csv", without_header(20), 0),
     ],
 )
-def test_every_row_is_read(name: str, settings: dict[str, Any], lines_above: int) -> None:
-    with (DOWNLOADS / name).open(encoding=settings.get("encoding", "utf-8"), newline="") as file:
+def test_every_row_is_read(
+    name: str, settings: dict[str, Any], lines_above: int, external_data: Path
+) -> None:
+    downloads = external_data / "data/estonia-opendata/downloads"
+    with (downloads / name).open(encoding=settings.get("encoding", "utf-8"), newline="") as file:
         rows = list(csv.reader(file, delimiter=";"))[lines_above:]
     table = {"kind": "csv", "dataset": "d", "path": name, "delimiter": ";", **settings}
-    [(_, source)] = load_sources({"t": table}, DOWNLOADS)
+    [(_, source)] = load_sources({"t": table}, downloads)
     found = source.read(
         fields=[SourceField("code", "text")],
         query=Query(),

@@ -38,10 +38,10 @@ def catalogue_entry(name: str, **terms: str) -> CatalogueEntry:
 
 
 @pytest.fixture(scope="module")
-def shapes(shared: Path) -> Graph:
+def shapes(external_data: Path) -> Graph:
     graph = Graph()
     for file in ("shapes", "range", "mdr-vocabularies.shape"):
-        graph.parse(shared / "data" / "dcat-ap-3.0.1" / f"{file}.ttl")
+        graph.parse(external_data / "data" / "dcat-ap-3.0.1" / f"{file}.ttl")
     return graph
 
 
