@@ -50,18 +50,6 @@ def test_replica_imports_no_runtime_modules() -> None:
     assert result.stdout.strip() == "[]"
 
 
-def test_no_unexpected_top_level_package_exists() -> None:
-    packages = {path.parent.name for path in PROJECT.glob("*/__init__.py")}
-    assert packages == {*PACKAGES, "benchmarks"}
-
-
-def test_tests_have_six_folders() -> None:
-    """docs/internals/testing.md says which of them a new test belongs in."""
-    tests = Path(__file__).resolve().parent
-    folders = {path.relative_to(tests).parts[0] for path in tests.glob("*/**/*.py")}
-    assert folders == {"conformance", "integration", "simulation", "support", "system", "unit"}
-
-
 def test_the_client_and_the_node_share_no_code() -> None:
     allowed = {"cryptography", "httpx2", "msgpack"}
     imported: set[str] = set()

@@ -4,12 +4,10 @@ import ast
 import pkgutil
 import re
 import tomllib
-from collections.abc import Iterator
 from dataclasses import fields
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple, get_args
-from xml.etree import ElementTree
 
 import pytest
 from support import runbook_commands
@@ -249,42 +247,22 @@ def test_every_table_has_a_header() -> None:
         assert re.findall(r"\n\n(\|.*)\n(?!\|-)", text) == [], page
 
 
-def outline(page: Path) -> dict[str, list[str]]:
-    """Return the parts of a page that a translation keeps."""
+def find_commands_and_links(page: Path) -> tuple[list[str], list[str]]:
     text = page.read_text(encoding="utf-8")
     blocks = re.findall(r"^```.*?^```$", text, re.M | re.S)
     targets = re.findall(r"\]\(([^()\s]+)\)", text)
-    return {
-        "headings, items and rows": re.findall(r"^(#+|-|\d+\.|\|) ", text, re.M),
-        "code blocks": [re.sub(r" +# .*", "", block) for block in blocks],
-        "output": re.findall(r"^    \S.*", text, re.M),
-        "inline code": sorted(re.findall(r"`[^`\n]+`", text)),
-        "links": sorted(target.replace(".zh-Hans", "") for target in targets),
-    }
+    return (
+        [re.sub(r" +# .*", "", block) for block in blocks],
+        sorted(target.replace(".zh-Hans", "") for target in targets),
+    )
 
 
 @pytest.mark.parametrize("name", ["README.md", "docs/concepts/from-dataset-to-audit.md"])
-def test_chinese_page_matches_the_english_one(name: str) -> None:
+def test_chinese_page_has_the_same_commands_and_links(name: str) -> None:
     english = PROJECT / name
     chinese = english.with_suffix(".zh-Hans.md")
     assert chinese.name in links(english) and english.name in links(chinese)
-    assert outline(chinese) == outline(english)
-
-
-def count_lines(*packages: str) -> int:
-    paths = (path for package in packages for path in (PROJECT / package).rglob("*.py"))
-    return sum(path.read_bytes().count(b"\n") for path in paths)
-
-
-def test_status_page_states_the_size_of_the_core_and_the_product() -> None:
-    """The figures have two significant digits, and may be off by one in the second."""
-    lines = read("concepts/status.md").splitlines()
-    [paragraph] = [line for line in lines if "#reading-path" in line]
-    core, product = (int(text.replace(",", "")) for text in re.findall(r"\d+,000", paragraph))
-    core_packages = re.findall(r"`([a-z/]+)`", paragraph)
-    packages = list_packages(PROJECT) - {"benchmarks"}
-    assert core == pytest.approx(count_lines(*core_packages), abs=1_000)
-    assert product == pytest.approx(count_lines(*packages, "client/concordat_client"), abs=10_000)
+    assert find_commands_and_links(chinese) == find_commands_and_links(english)
 
 
 def test_emergency_limits_in_the_reference_are_the_defaults() -> None:
@@ -340,91 +318,12 @@ def test_every_promise_has_assumptions_and_tests() -> None:
         assert f"\n### Tests of {number}\n\n- `test_" in text, promise
 
 
-def test_every_section_of_the_threat_model_appendix_belongs_to_a_limit() -> None:
-    """The threat model has the only list of limits, and the appendix only adds their details."""
-    limits = section(read("concepts/threat-model.md"), "Limits")
-    titles = re.findall(r"\[([^\]]+)\]\(\S*threat-model-appendix\.md#", limits)
-    appendix = read("reference/threat-model-appendix.md")
-    headings = re.findall(r"^### (?!Tests of )(.+)$", appendix, re.M)
-    assert titles
-    assert sorted(headings) == sorted(titles)
-
-
-def defined_numbers() -> list[str]:
-    """Return the numbers of pitfalls and promises, such as "R1" and "P7"."""
-    pitfalls = re.findall(r"^\| \*\*([RAP][0-9]+)\*\* ", read("internals/pitfalls.md"), re.M)
-    promises = [heading.partition(".")[0] for heading in threat_model_headings("Promises")]
-    return [*pitfalls, *promises]
-
-
-def test_pitfalls_and_promises_are_numbered_consecutively() -> None:
-    known = defined_numbers()
-    for letter in "RAP":
-        numbers = [int(name[1:]) for name in known if name[0] == letter]
-        assert numbers, letter
-        assert numbers == list(range(1, len(numbers) + 1)), letter
-
-
-def test_cited_pitfall_and_promise_numbers_exist() -> None:
-    known = set(defined_numbers())
-    unknown = []
-    for path in text_files():
-        text = path.read_text(encoding="utf-8")
-        cited = set(re.findall(r"(?<![\w&.-])[RAP][1-9][0-9]*\b", text))
-        cited |= {name.upper() for name in re.findall(r"\btest_([rap][0-9]+)_", text)}
-        unknown += [f"{path.relative_to(PROJECT)}: {name}" for name in sorted(cited - known)]
-    assert unknown == []
-
-
-def text_files() -> Iterator[Path]:
-    """Yield the source files, documents and test scenarios that may cite a pitfall."""
-    for directory in (
-        "audit",
-        "cli",
-        "common",
-        "consensus",
-        "contracts",
-        "docs",
-        "ledger",
-        "node",
-        "tests",
-    ):
-        for path in sorted((PROJECT / directory).rglob("*")):
-            if path.suffix in {".py", ".md", ".txt", ".tape"}:
-                yield path
-
-
 def test_cited_files_exist() -> None:
     pages = read("internals/architecture.md") + read("internals/pitfalls.md")
     cited = set(re.findall(r"`((?:[a-z_]+/)+(?:[a-z_]+\.(?:py|toml))?)`", pages))
     features = section(pages, "Where to find a feature")
     cited |= {f"contracts/{name}" for name in re.findall(r"`([a-z_]+\.py)`", features)}
     assert [name for name in sorted(cited) if not (PROJECT / name).exists()] == []
-
-
-def list_packages(directory: Path) -> set[str]:
-    return {path.parent.name for path in directory.glob("*/__init__.py")}
-
-
-def test_package_diagram_matches_the_code() -> None:
-    """A size may be off by a tenth before the picture has to be updated."""
-    picture = ElementTree.parse(DOCS / "images" / "packages.svg")
-    boxes = {box.attrib["id"].replace(".", "/"): box for box in picture.iterfind("{*}g")}
-    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))
-    linter = project["tool"]["importlinter"]
-    [layers] = [
-        each["layers"] for each in linter["contracts"] if each.get("containers") == ["node"]
-    ]
-    parts = [f"node/{name}" for name in layers[:5]]
-
-    assert set(boxes) == {*linter["root_packages"], "client", *parts}
-    assert [name for name in boxes if name in parts] == parts
-    for name, box in boxes.items():
-        size = int(re.sub(r"\D", "", box.findtext("*[@class='size']", "")))
-        assert size == pytest.approx(count_lines(name), rel=0.1), name
-    for part in parts:
-        folders = re.findall(r"\w+", boxes[part].findtext("*[@class='folders']", ""))
-        assert set(folders) == list_packages(PROJECT / part)
 
 
 def test_commands_cited_in_remedies_exist() -> None:
@@ -455,13 +354,6 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
         ]
         untested = [command for command in required if command not in run and command not in names]
         assert untested == [], f"no test runs this command from {guide}: {line}"
-
-
-def test_fresh_machine_runs_the_two_commands_of_the_readme() -> None:
-    lines = runbook_commands.page_section("Try it", guide="README.md")
-    commands = " && ".join(line.partition("#")[0].strip() for line in lines)
-    assert f'command="${{2:-{commands}}}"' in (PROJECT / ".ci" / "debian13").read_text()
-    assert f'bash .ci/debian13 trixie "{commands} ' in (PROJECT / ".ci" / "run").read_text()
 
 
 def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> None:

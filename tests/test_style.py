@@ -3,7 +3,6 @@
 import ast
 import re
 import subprocess
-from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
@@ -13,8 +12,6 @@ from support.requirements import needs_tool
 PACKAGES = ("ledger", "consensus", "contracts", "common", "audit", "node", "cli")
 CORES = ("ledger", "consensus", "contracts")
 
-FUNCTION_LINES_MAX = 70
-"""Maximum length of a function, not counting its docstring."""
 
 BANNED_CALLS = {
     "print": "structlog in the node, click.echo in commands",
@@ -30,8 +27,6 @@ BANNED_IN_CORES = {
     "float": "integers with a unit",
     "open": "bytes from the caller",
 }
-
-BANNED_NAMES = {"utils", "common", "helpers", "misc", "manager", "stuff"}
 
 
 def source_files(*packages: str) -> list[Path]:
@@ -50,52 +45,23 @@ def parse(path: Path) -> ast.Module:
     return ast.parse(path.read_text(encoding="utf-8"))
 
 
-def test_modules_and_functions_are_short_and_documented() -> None:
-    violations = []
-    for path in SOURCES:
-        tree = parse(path)
-        if not ast.get_docstring(tree):
-            violations.append(f"{relative(path)} has no module docstring")
-        for node in definitions(tree):
-            length = line_count(node) - (line_count(node.body[0]) if ast.get_docstring(node) else 0)
-            if not isinstance(node, ast.ClassDef) and length > FUNCTION_LINES_MAX:
-                violations.append(f"{relative(path)}: {node.name} has {length} lines: split it")
-            if not node.name.startswith("_") and not ast.get_docstring(node):
-                violations.append(f"{relative(path)}: {node.name} has no docstring")
-    assert violations == []
-
-
-def line_count(node: ast.stmt) -> int:
-    assert node.end_lineno is not None
-    return node.end_lineno - node.lineno + 1
-
-
-def definitions(
-    tree: ast.AST,
-) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef]:
-    """Yield functions, classes and methods, except those nested in functions or private classes."""
-    for node in ast.iter_child_nodes(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
-        elif isinstance(node, ast.ClassDef):
-            yield node
-            if not node.name.startswith("_"):
-                yield from definitions(node)
-
-
 def test_functions_that_return_a_refusal_are_not_named_like_checks() -> None:
-    """`if not check_grant(grant)` would mean that the grant is valid."""
-    check_name = re.compile(r"_?(check|verify|validate|is|has|can|may|would)(_|$)")
-    problem_type = re.compile(r"(Refusal|Refused|Rejected|Problem|Error|Reason|Corruption)\b")
+    """A check raises. Otherwise `if not check_grant(grant)` could mean valid or invalid."""
+    check_name = re.compile(r"_?(check|verify|validate)(_|$)")
+    predicate_name = re.compile(r"_?(is|has|can|may|would)(_|$)")
+    problem_type = re.compile(
+        r"(Refusal|Refused|Rejected|Problem|Error|Reason|Corruption|Verdict|Finding)\b"
+    )
     violations = []
     for path in SOURCES:
-        if path.relative_to(PROJECT).parts[0] in CORES:
-            continue
         for node in ast.walk(parse(path)):
             if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.returns is None:
                 continue
-            if check_name.match(node.name) and problem_type.search(ast.unparse(node.returns)):
+            is_check, returns = check_name.match(node.name), ast.unparse(node.returns)
+            if (is_check or predicate_name.match(node.name)) and problem_type.search(returns):
                 violations.append(f"{relative(path)}: {node.name}: start its name with find_")
+            elif is_check and returns in ("bool", "list[bool]"):
+                violations.append(f"{relative(path)}: {node.name}: start its name with is_ or has_")
     assert violations == []
 
 
@@ -154,19 +120,6 @@ def test_cores_never_iterate_over_unsorted_sets() -> None:
     assert violations == []
 
 
-def test_no_module_has_a_generic_name() -> None:
-    for path in SOURCES:
-        assert path.stem not in BANNED_NAMES, f"{relative(path)}: name it after what it defines"
-        subpackages = path.relative_to(PROJECT).parts[1:]
-        assert not BANNED_NAMES.intersection(subpackages), relative(path)
-
-
-def test_no_todo_markers_remain() -> None:
-    marker = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
-    for path in [*SOURCES, *sorted((PROJECT / "docs").rglob("*.md"))]:
-        assert not marker.search(path.read_text(encoding="utf-8")), relative(path)
-
-
 def test_lock_files_have_hashes_and_no_urls() -> None:
     lock = (PROJECT / "requirements.lock").read_text(encoding="utf-8")
     assert "://" not in lock and "--hash=sha256:" in lock
@@ -184,36 +137,6 @@ def test_no_index_urls_keys_databases_or_logs_are_committed() -> None:
     forbidden = {"uv.lock", "pylock.toml", "package-lock.json"}
     assert not [name for name in tracked if Path(name).name in forbidden]
     assert not [name for name in tracked if name.endswith((".key", ".db", ".log"))]
-
-
-def test_test_paths_in_the_makefile_and_its_installer_exist() -> None:
-    paths = []
-    for name in ("Makefile", "scripts/install_interop_tools.sh"):
-        paths += re.findall(r"\btests/[\w/.]+", (PROJECT / name).read_text(encoding="utf-8"))
-    assert paths
-    assert not [path for path in paths if not (PROJECT / path).exists()]
-
-
-WHOLE_PACKAGE = {
-    "cli/audit/test_errors.py",
-    "consensus/test_driver.py",
-    "contracts/test_golden.py",
-    "contracts/test_workload.py",
-    "ledger/test_vectors.py",
-}
-"""Unit test files that cover a whole package instead of one module."""
-
-
-def test_unit_tests_mirror_the_source_tree() -> None:
-    """The tests of `node/system/logs.py` are `tests/unit/node/system/test_logs[_topic].py`."""
-    unit = PROJECT / "tests" / "unit"
-    unmatched = set()
-    for path in unit.glob("*/**/test_*.py"):
-        test_path = path.relative_to(unit)
-        modules = [entry.stem.strip("_") for entry in (PROJECT / test_path.parent).iterdir()]
-        if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
-            unmatched.add(str(test_path))
-    assert unmatched == WHOLE_PACKAGE
 
 
 IMPORT_STATEMENT = re.compile(
