@@ -36,6 +36,14 @@ ifeq ($(shell [ -x $(BIN)/python ] && grep -F "$$(pwd -P)/$(VENV)" $(VENV)/pyven
 .PHONY: $(STAMP) $(DEMO_STAMP)
 endif
 
+# Also recreate it if PYTHON selects another interpreter.
+BASE_PYTHON = -c 'import sys; print(sys.base_prefix, sys.version)' 2>/dev/null
+ifdef PYTHON
+ifneq ($(shell "$(PYTHON)" $(BASE_PYTHON)),$(shell $(BIN)/python $(BASE_PYTHON)))
+.PHONY: $(STAMP) $(DEMO_STAMP)
+endif
+endif
+
 demo: $(DEMO_STAMP) ## Run a demo in which five departments share data and an auditor verifies it (KEEP=1 leaves the nodes running)
 	@PYTHONPATH=examples $(BIN)/python -m demo $(if $(KEEP),--keep)
 
@@ -52,7 +60,7 @@ check: style ## Check formatting, lint rules, types, import layers and the Docke
 	$(BIN)/lint-imports
 
 # A file's tests share a cluster, so they run in one process.
-test: style ## Run the unit and integration tests, about four minutes (COVERAGE=1 measures coverage of the core packages; TESTS=paths selects some)
+test: style ## Run the unit and integration tests, about three minutes (COVERAGE=1 measures coverage of the core packages; TESTS=paths selects some)
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term) $(TESTS)
 
 test-slow: $(STAMP) ## Run the slow integration, application and browser tests
@@ -63,8 +71,8 @@ test-sim: $(STAMP) ## Run the deterministic simulation and seeded-bug tests (SEE
 	PYTHONPATH=tests $(BIN)/python -m simulation.replicas $(or $(SEED),1000) $(or $(RUNS),30)
 
 # These tests mostly wait for timeouts, so two files run side by side.
-faults: $(STAMP) ## Run the fault injection tests: crashes, power loss, partitions (needs root)
-	$(PYTEST) -n 2 --dist loadfile -m "faults and not (extended or interop)" tests/system/faults
+faults: $(STAMP) ## Run the fault injection tests: crashes, power loss, partitions (needs root; TESTS=paths selects some)
+	$(PYTEST) -n 2 --dist loadfile -m "faults and not (extended or interop)" $(or $(TESTS),tests/system/faults)
 
 soak: $(STAMP) ## Inject random faults under load, and report the failed lookups (MINUTES=30; SEED=… repeats a run; needs root)
 	PYTHONPATH=tests:examples $(BIN)/python -m system.faults.availability.soak $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
@@ -104,7 +112,7 @@ leader-loss: $(STAMP) ## Measure failover time after kill -9 of the leader, and 
 
 docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CHECK=1 fails on stale pages instead)
 	PYTHONPATH=tests:client:examples $(BIN)/python -m docs.generate $(if $(CHECK),--check)
-	$(BIN)/mkdocs build --strict
+	$(BIN)/zensical build --clean --strict
 
 screenshots: $(STAMP) ## Regenerate the screenshots in docs/images, in 20 minutes; PARTS=console, town or readme
 	PYTHONPATH=tests:client:examples $(BIN)/python -m system.browser.screenshots $(PARTS)
@@ -125,5 +133,5 @@ fmt: $(STAMP) ## Format the code
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-clean: ## Remove .venv, the built site and tool caches
-	rm -rf $(VENV) site .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
+clean: ## Remove .venv, downloaded interpreters, the built site and tool caches
+	rm -rf $(VENV) .pythons site .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache

@@ -135,12 +135,14 @@ def replace_venv(lock: Path) -> None:
 
 
 def lacks_only_development_tools() -> bool:
-    """Return True if `--demo` created the environment, and it is current and has not been moved."""
+    """Return True if `--demo` created the environment, and the rest can be added in place."""
     if READY.exists() or not DEMO_READY.exists() or not (VENV / "bin" / "python").exists():
         return False
     inputs = (DEMO_LOCK, ROOT / "pyproject.toml", ROOT / "client" / "pyproject.toml")
     is_current = all(path.stat().st_mtime <= DEMO_READY.stat().st_mtime for path in inputs)
-    return is_current and str(VENV) in (VENV / "pyvenv.cfg").read_text(encoding="utf-8")
+    is_same_python = (VENV / "bin" / "python").samefile(sys.executable)
+    has_moved = str(VENV) not in (VENV / "pyvenv.cfg").read_text(encoding="utf-8")
+    return is_current and is_same_python and not has_moved
 
 
 def main(*, is_demo: bool = False) -> None:

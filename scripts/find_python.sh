@@ -12,8 +12,8 @@ case "$(uname -s)-$(uname -m)" in
     Linux-x86_64) minor_min=11 ;;
     Linux-aarch64 | Darwin-arm64) ;;
     *)
-        print_error "Concordat runs on Linux (x86-64 and ARM64) and on macOS (Apple silicon)." \
-            "Some of its dependencies have no wheels for $(uname -sm)."
+        print_error "Some of Concordat's dependencies have no wheels for $(uname -sm)." \
+            "Use Linux on x86-64. Linux on ARM64 and macOS on Apple silicon have wheels, but are untested."
         exit 1 ;;
 esac
 

@@ -2,9 +2,10 @@
 # Install the tools for `make test-interop`, unless they are up to date. Needs `make setup`.
 #   1. The Debian packages that the tests need.
 #   2. In the user's cache, where all checkouts share them: Keycloak, OpenAPI Generator, Tessera's
-#      fsck and MySQL.
+#      fsck, MySQL and actionlint.
 #   3. In .venv, from this checkout's lock files: API tools, API servers, Firebird's driver and, for
 #      root, the isolated machine that runs Docker Engine and a kubelet.
+#   4. In .pythons: other versions of Python.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,6 +14,7 @@ generator_version=7.16.0 # likewise
 tessera_version=1.0.4    # likewise
 go_version=1.26.8
 mysql_version=9.6.0 # also in tests/support/interop_tools.py
+actionlint_version=1.7.12 # likewise
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
 venv="$PWD/.venv"
 
@@ -67,6 +69,11 @@ build_tessera() {
 build_mysql() {
     micromamba create --quiet --yes --prefix "$PWD/$1" --override-channels -c conda-forge \
         "mysql-server=$mysql_version"
+}
+
+build_actionlint() {
+    micromamba create --quiet --yes --prefix "$PWD/$1" --override-channels -c conda-forge \
+        "actionlint=$actionlint_version"
 }
 
 # install_tool NAME BUILDER: unless the cache has NAME, let BUILDER create that directory.
@@ -125,6 +132,10 @@ install_tool "keycloak-$keycloak_version" build_keycloak
 install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
 install_tool "mysql-$mysql_version" build_mysql
+install_tool "actionlint-$actionlint_version" build_actionlint
+for version in 3.11 3.12 3.14; do # also in tests/support/interop_tools.py
+    bash scripts/install_python.sh "$version" >/dev/null
+done
 install_in_venv api-tools build_api_tools \
     tests/conformance/tools/generated/{requirements.txt,package.json,npm-shrinkwrap.json}
 install_in_venv real-servers build_real_servers tests/conformance/differential/requirements.txt

@@ -4,6 +4,8 @@ import os
 import sys
 from pathlib import Path
 
+from support.paths import PROJECT
+
 TOOLS = Path(sys.prefix) / "api-tools" / "bin"
 """Node.js and the programs of `tests/conformance/tools/generated/requirements.txt`."""
 
@@ -30,6 +32,17 @@ TESSERA = _CACHE / "tessera-1.0.4"
 
 MYSQL = _CACHE / "mysql-9.6.0"
 """Its `bin` has the MySQL server."""
+
+PYTHON_3_12 = _CACHE / "python-3.12" / "bin" / "python"
+"""An interpreter without packages."""
+
+ACTIONLINT = _CACHE / "actionlint-1.7.12" / "bin" / "actionlint"
+
+PYTHONS = {
+    version: PROJECT / ".pythons" / version / "bin" / f"python{version}"
+    for version in ("3.11", "3.12", "3.14")
+}
+"""Interpreters without packages, from `scripts/install_python.sh`."""
 
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 """A JVM option that speeds up short runs."""

@@ -1,18 +1,53 @@
-"""The README's two commands, in a clone of the last commit on a fresh Debian 13 without root."""
+"""The README's two commands on the Python versions that `.ci/run` leaves out, and the workflow."""
 
+import os
 import subprocess
+from pathlib import Path
 
 import pytest
+import yaml
+from support.interop_tools import ACTIONLINT, PYTHONS
+from support.node_user import public_directory
 from support.paths import PROJECT
-from support.requirements import needs_root, needs_tool
+from support.requirements import needs_file, needs_tool
+
+pytestmark = pytest.mark.interop
+
+WORKFLOW = PROJECT / ".github" / "workflows" / "ci.yml"
 
 
-@pytest.mark.interop
-@pytest.mark.timeout(1800)
-def test_demo_and_tests_pass_on_debian_13() -> None:
-    needs_root()
-    needs_tool("git", "mmdebstrap")
+def run(*command: str | Path, cwd: Path = PROJECT) -> None:
+    """Run a command without the settings of this test run, and assert that it succeeds."""
+    excluded = ("CONCORDAT_", "DEMO_", "MAKE", "PYTEST_")
+    settings = {
+        name: value
+        for name, value in os.environ.items()
+        if name != "CI" and not name.startswith(excluded)
+    }
     done = subprocess.run(
-        ["bash", PROJECT / ".ci" / "debian13"], capture_output=True, text=True, check=False
+        command, cwd=cwd, env=settings, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("version", ["3.12", "3.14"])
+def test_demo_and_tests_pass_in_a_clone_of_the_last_commit(version: str) -> None:
+    needs_tool("git", "make")
+    python = PYTHONS[version]
+    needs_file(str(python))
+    with public_directory() as clone:
+        run("git", "clone", "--quiet", PROJECT, clone)
+        run("make", "demo", f"PYTHON={python}", cwd=clone)
+        run("make", "test", f"PYTHON={python}", cwd=clone)
+
+
+def test_workflow_is_valid_and_runs_every_stage() -> None:
+    needs_file(str(ACTIONLINT))
+    run(ACTIONLINT, WORKFLOW)
+    refused = subprocess.run(
+        ["bash", PROJECT / ".ci" / "run", "unknown"], capture_output=True, text=True, check=False
+    )
+    stages = yaml.safe_load(WORKFLOW.read_bytes())["jobs"]["stage"]["strategy"]["matrix"]["stage"]
+    assert refused.returncode == 2
+    assert refused.stderr.partition("Choose from:")[2].split() == stages
