@@ -32,13 +32,14 @@ no random numbers. A *driver* does all of that and calls it, as outlined here
 
 The driver must:
 
-- terminate the node if a write fails (R42);
+- terminate the node if a write fails, because the contents of the disk are then unknown;
 - propose an empty entry as soon as `soft_state` shows that this node is the leader;
 - set `changes_configuration` when it proposes a configuration change;
 - never apply an entry twice: store `applied` in the same write as the entry's effects;
-- store an installed snapshot, `applied` and the next `take_unwritten` in one write (R40).
+- store an installed snapshot, `applied` and the next `take_unwritten` in one write, so that a
+  crash cannot leave the state and the log inconsistent.
 
-R1 to R53 are bugs found in other Raft implementations: docs/internals/pitfalls.md.
+docs/internals/pitfalls.md lists bugs found in other Raft implementations, each with its test.
 
 The core holds back each message until the state that it depends on is durable:
 
@@ -53,7 +54,7 @@ The core holds back each message until the state that it depends on is durable:
 | PreVoteRequest, PreVoteReply,        | nothing                                         |
 | NewTerm, rejections, reads,          |                                                 |
 | HeartbeatReply                       |                                                 |
-| counting one's own vote or entry     | the vote; the entry (R22)                       |
+| counting one's own vote or entry     | the vote; the entry                             |
 
 Membership changes use joint consensus and take effect when their entry is applied. `core` explains
 why that is safe. A removed voter still receives entries while the driver lists it as a learner.
@@ -88,8 +89,8 @@ each step, as tests/simulation/scenarios/adapter.py does with etcd's scenarios.
 Deliberate differences from etcd's implementation:
 
 - Entries up to `last_index` can be read before they are durable. One write runs at a time.
-- A change of voters is refused until an entry of the current term is committed (R28).
-  Propose it again.
+- A change of voters is refused until an entry of the current term is committed, because an
+  earlier leader's change may still be pending. Propose it again.
 - A leader that is removed from the voters transfers leadership and steps down.
 - A leader steps down as soon as it has not heard from a quorum for election_ticks.
 - A leader detects lost messages after a few heartbeat responses, or at once after `reconnected`.

@@ -13,12 +13,13 @@
 | leader          | removed from the voters, transfer finished     | follower of the same term |
 
 The term only increases, and only with the signed consents of a majority (`consensus.elections`,
-rule 4). A new term starts with no vote cast. A node that steps down within a term retains its vote
-(R3). The driver persists term and vote before any message that depends on them is sent.
+rule 4). A new term starts with no vote cast. A node that steps down within a term retains its vote,
+or it could vote twice in that term. The driver persists term and vote before any message that
+depends on them is sent.
 
 Membership changes use joint consensus (Raft §6): the voters C, then C and C' jointly, then C'. In
 the paper, a configuration takes effect when its entry is appended. Here it takes effect when the
-entry is *applied* and the driver calls `adopt`, so an uncommitted change never takes effect (R29).
+entry is *applied* and the driver calls `adopt`, so an uncommitted change never takes effect.
 This is equally safe, because
 
 1. a node campaigns only after applying every entry that it knows to be committed
@@ -84,7 +85,7 @@ _LEADER_MESSAGES = m.Append | m.Heartbeat | m.SnapshotOffer | m.TimeoutNow
 _EXPECTS_RESPONSE = (
     m.Append | m.Heartbeat | m.SnapshotOffer | m.PreVoteRequest | m.VoteRequest | m.NewTerm
 )
-"""Messages whose sender would wait for a response forever unless told of a newer term (R6)."""
+"""Messages whose sender would wait for a response forever unless told of a newer term."""
 
 
 class Raft:
@@ -273,7 +274,7 @@ class Raft:
         """Start a leader election, as on an election timeout.
 
         A candidate whose own vote is still not durable has a stalled disk. It does not campaign
-        again, so that it does not inflate the other nodes' terms (R47).
+        again, so that it does not inflate the other nodes' terms.
         """
         if self._leading is not None:
             return
@@ -361,7 +362,7 @@ class Raft:
     def unreachable(self, peer: NodeId) -> None:
         """Report that messages to a peer are being lost.
 
-        A leader then sends it one append per heartbeat until it responds (R23).
+        A leader then sends it one append per heartbeat until it responds.
         """
         if self._leading is not None:
             self._leading.unreachable(peer)
@@ -391,7 +392,7 @@ class Raft:
         lists the learners to replicate to. List a removed voter as a learner while it still needs
         entries.
         """
-        assert self._configuration.may_become(configuration), "overlapping voter changes (R30)"
+        assert self._configuration.may_become(configuration), "overlapping voter changes"
         self._configuration = configuration
         if self._leading is not None and not self._leading.adopt(configuration):
             self._become_follower(self._term, None)
@@ -406,7 +407,7 @@ class Raft:
         return self._leading.transfer(target)
 
     def step_down(self) -> None:
-        """Step down within the term, because the disk stalls or the node shuts down (R47)."""
+        """Step down within the term, because the disk stalls or the node shuts down."""
         if self._leading is not None:
             self._become_follower(self._term, None)
 
@@ -419,19 +420,20 @@ class Raft:
         self._log.compact(index)
 
     def install(self, point: LogPosition, configuration: Configuration) -> bool:
-        """Install a verified snapshot that the driver has fetched (Raft §7, R41).
+        """Install a verified snapshot that the driver has fetched (Raft §7).
 
         Everything up to `point` then counts as applied and is never handed out again, so the driver
         must drop any such entries that it has queued. If the log contains `point`, the later
-        entries are retained. Otherwise the log restarts there. Term and vote do not change (R39).
-        Store the snapshot and the next `take_unwritten` in one write (R40).
+        entries are retained. Otherwise the log restarts there. Term and vote do not change, because
+        a node that forgets its vote could vote twice. Store the snapshot and the next
+        `take_unwritten` in one write, so that a crash cannot leave them inconsistent.
 
         Args:
             point: The committed log position of the snapshot.
-            configuration: The configuration in effect there (R33).
+            configuration: The configuration in effect there. It replaces the current one.
 
         Returns:
-            False if `point` was already applied, in which case nothing changes (R38).
+            False if `point` was already applied, in which case nothing changes.
         """
         if point.index <= self._applied:
             return False
@@ -668,9 +670,9 @@ class Raft:
     def _handle_vote(self, sender: NodeId, request: m.VoteRequest) -> None:
         """Grant or reject a vote.
 
-        A node responds even if it has not yet learned that it is a voter (R32 in
-        docs/internals/pitfalls.md). It casts no new vote in a term that has had a leader, because
-        the disk may have lost an earlier vote.
+        A node responds even if it has not yet learned that it is a voter, because an election may
+        need its vote. It casts no new vote in a term that has had a leader, because the disk may
+        have lost an earlier vote.
         """
         can_vote = self._vote == sender or (
             self._vote is None and self._last_leader_term < self._term
@@ -714,7 +716,8 @@ class Raft:
     def _become_leader(self) -> None:
         """Become the leader.
 
-        The driver then proposes an empty entry, so older ones can commit (R1).
+        The driver then proposes an empty entry, because entries of earlier terms commit only
+        together with one of this term (Raft §5.4.2).
         """
         self._role = Role.LEADER
         self._leader = self._node_id

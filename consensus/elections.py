@@ -6,16 +6,16 @@ The rules:
    §5.2). It must be a voter and have applied every entry that it knows to be committed.
 2. It first runs a PreVote round (thesis §9.6), which does not change any node's term.
 3. A voter that hears from a live leader rejects all other candidates and stays in its term (thesis
-   §4.2.3). It does respond to the leader itself (R8).
+   §4.2.3). It does respond to the leader itself.
 4. A term starts only once a majority of the voters have signed a *consent* to it, which each voter
    sends in its PreVote response. A node presents these consents to every node that it moves to its
    term, so a single Byzantine voter can neither inflate terms nor make them diverge. A leader
    collects the consents to the next term in advance, and passes them on in a leadership transfer.
-5. A voter votes once per term. The vote is durable before it is sent, and is retained (R2, R3).
+5. A voter votes once per term. The vote is durable before it is sent, and is retained.
 6. A voter votes only for a candidate whose log is at least as up to date as its own (Raft §5.4.1)
    and whose clock is not ahead. It votes for one whose clock is behind only after
    `FALLBACK_TIMEOUTS` election timeouts without a leader.
-7. Each vote counts once, and only in the round in which it was requested (R4, R5).
+7. Each vote counts once, and only in the round in which it was requested.
 """
 
 from dataclasses import dataclass, field

@@ -1,17 +1,19 @@
 """The follower role: handles the leader's appends, heartbeats and snapshot offers.
 
 1. A follower accepts an append if its log contains the append's previous entry (Raft §5.3). It
-   retains entries that it already has (R15), and truncates a conflicting suffix unless that is
-   committed (R20). Its response acknowledges no more than the message proved (R16). It does not
-   respond to an append that only advances the commit index.
+   retains entries that it already has, because the append may be a delayed one, and truncates a
+   conflicting suffix unless that is committed. Its response acknowledges no more than the message
+   proved, because later entries may differ from the leader's. It does not respond to an append that
+   only advances the commit index.
 2. A message without entries commits only up to an entry of the leader's own term. The log up to
    there then equals the leader's (Log Matching, Raft §5.3), regardless of what a heartbeat claims
-   (R19) or whether an earlier leader equivocated (A1). Entries prove their prefix by hash chaining.
+   or whether an earlier leader equivocated. Entries prove their prefix by hash chaining.
 3. If a follower has already committed the position of a snapshot offer, it acknowledges the offer
-   and changes nothing (R38). Otherwise it asks its driver to fetch the snapshot.
+   and changes nothing, so that a stale offer cannot lower the commit index. Otherwise it asks its
+   driver to fetch the snapshot.
 4. A follower rejects a leader that equivocates, retracts an entry of its own term (Leader
    Append-Only, Raft §5.3) or replaces a committed entry. Once that is proved, it ignores this
-   leader for the rest of the term (R20, A1, A12). If an *earlier* leader equivocated, the current
+   leader for the rest of the term. If an *earlier* leader equivocated, the current
    leader's version wins, so that the followers converge.
 5. Before truncating a suffix, a follower compares each entry with its replacement. Two conflicting
    entries signed by one leader in one term are retained as evidence.
@@ -192,7 +194,7 @@ def _find_equivocation(log: Log, logged: HashedEntry, previous_hash: bytes) -> E
     """Return evidence if `logged` conflicts with a log entry of the same leader and term.
 
     That is either a different entry at the same index, or one at the next index that does not build
-    on it (A1). Both signatures are valid.
+    on it. Both signatures are valid.
     """
     entry = logged.entry
     if entry.index > log.last or log.hash_at(entry.index) == logged.hash:

@@ -4,15 +4,16 @@
    of an entry of its own term (`Replicator`).
 2. It steps down if it has not heard from a quorum within an election timeout (thesis §6.2), or if
    so many voters find its clock ahead that no quorum accepts its entries.
-3. It proposes a configuration change only after an entry of this term is committed (R28) and every
-   earlier change is applied (R30). An append with a change therefore also carries the commit of
-   the previous change.
+3. It proposes a configuration change only after an entry of this term is committed and every
+   earlier change is applied, because overlapping changes could form disjoint quorums. An append
+   with a change therefore also carries the commit of the previous change.
 4. It collects the voters' consents to the next term immediately, so that it can transfer
    leadership at any time.
 5. It transfers leadership once the target's log has caught up (thesis §3.10), and refuses
-   proposals until then. It aborts the transfer after an election timeout (R13).
+   proposals until then. It aborts the transfer after an election timeout, so that a failed target
+   cannot block proposals forever.
 6. A leader that is no longer a voter transfers leadership to the most up-to-date voter, then steps
-   down (Raft §6, R31).
+   down (Raft §6).
 7. A leader starts a new term if the current one depends on consents of former voters, because the
    others could not prove such a term to a new node.
 8. A learner receives only committed entries. During joint consensus, a new voter receives an entry
@@ -91,7 +92,7 @@ class ProgressState(Enum):
 class PeerProgress:
     """The leader's view of one peer's log.
 
-    Invariants: match < next, and `match` only increases within a term (R17).
+    Invariants: match < next, and `match` only increases within a term.
 
     Attributes:
         in_flight: Last index and size in bytes of each unacknowledged append. While probing there
@@ -133,7 +134,7 @@ class PeerProgress:
         return self.silent_ticks < election_ticks
 
     def may_send(self, *, messages_max: int, bytes_max: int) -> bool:
-        """Return True if the in-flight window has capacity for more entries (R24)."""
+        """Return True if the in-flight window has capacity for more entries."""
         if self.resent_bytes >= RESENT_BYTES_MAX and self.next <= self.highest_sent:
             return False
         if self.flow is ProgressState.REPLICATE:
@@ -173,7 +174,7 @@ class PeerProgress:
 
         Returns True if `next` decreased: probe again.
 
-        Rejections older than an acknowledgement are stale and ignored (R17). A peer that rejects
+        Rejections older than an acknowledgement are stale and ignored. A peer that rejects
         what it has already acknowledged has lost its log, and is probed once per heartbeat.
         """
         if self.flow is ProgressState.SNAPSHOT:
@@ -189,7 +190,7 @@ class PeerProgress:
         return self.next < before
 
     def on_heartbeat_reply(self) -> bool:
-        """Record a heartbeat response. Returns True if the leader should resend or poll (R23)."""
+        """Record a heartbeat response. Returns True if the leader should resend or poll."""
         if not self.in_flight:
             return self.flow is ProgressState.PROBE or self.next <= self.highest_sent
         self.quiet_heartbeats += 1
@@ -230,7 +231,7 @@ PROBE_BYTES = 16 * 1024
 # Replication and commits.
 #
 # The leader sends entries to each peer within a window (`PeerProgress`). It commits an index once a
-# quorum has stored it durably, provided the entry is of its own term (Raft §5.3, §5.4.2, R1). If a
+# quorum has stored it durably, provided the entry is of its own term (Raft §5.3, §5.4.2). If a
 # peer's next entry is compacted, the leader offers it the snapshot at the start of its log (Raft
 # §7).
 
@@ -301,7 +302,7 @@ class Replicator:
     def _last_sendable(self, peer: NodeId) -> RaftIndex:
         """Return the index of the last entry that may be sent to a peer now (rule 8).
 
-        As with commits, only an entry of this term proves that no later leader lacks it (R1).
+        As with commits, only an entry of this term proves that no later leader lacks it.
         """
         configuration = self._configuration
         if peer in configuration.voters:
@@ -329,7 +330,7 @@ class Replicator:
     def maybe_commit(self) -> bool:
         """Commit what a quorum has stored durably. Returns True if the commit index advanced.
 
-        The leader's own log counts only up to its last durable entry (R22).
+        The leader's own log counts only up to its last durable entry, since a crash loses the rest.
         """
         index = quorum_index(self._configuration, self._match())
         if index <= self._log.commit or self._log.term_at(index) != self._term:
@@ -344,7 +345,10 @@ class Replicator:
         return match
 
     def heartbeat_commit(self, peer: NodeId) -> RaftIndex:
-        """Return the commit index for a heartbeat, capped at the peer's match index (R19)."""
+        """Return the commit index for a heartbeat, capped at the peer's match index.
+
+        Beyond that index, the peer may have different entries, which it must not commit.
+        """
         return min(self._log.commit, self.peers[peer].match)
 
     def tick(self) -> None:
@@ -657,9 +661,9 @@ class Leader:
     def _handle_append_reply(
         self, sender: NodeId, progress: PeerProgress, reply: m.AppendReply
     ) -> None:
-        """Advance the peer's match index, provided this log has the same hash there (R18).
+        """Advance the peer's match index, provided this log has the same hash there.
 
-        A different hash at the same index and term means that an earlier leader equivocated (A1).
+        A different hash at the same index and term means that an earlier leader equivocated.
         The logs diverge somewhere in that term, so the leader resends from its start. A peer that
         was being probed while others committed learns the commit index now, not at the next
         heartbeat.
@@ -773,7 +777,10 @@ class Leader:
     # Linearizable reads (thesis §6.4).
 
     def begin_reads(self) -> None:
-        """Start a round of read confirmation, if an entry of this term is committed (R48)."""
+        """Start a round of read confirmation, if an entry of this term is committed.
+
+        Until then, the commit index may be lower than an earlier leader's (thesis §6.4).
+        """
         if self._has_committed_in_term and self._reads.begin(self._log.commit):
             self._heartbeat(self._configuration.voting)
             self._finish_reads()

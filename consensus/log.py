@@ -4,7 +4,7 @@
                   └ stored ──┘ └ in memory ─────────┘     commit ≤ last, applied ≤ commit
 
 Invariants: compacted ≤ applied ≤ commit ≤ last; stable ≤ last; terms never decrease along the log.
-A leader of a higher term may overwrite an entry above `commit`, but never one at or below it (R20).
+A leader of a higher term may overwrite an entry above `commit`, but never one at or below it.
 Recently stored entries are also cached in memory, up to a limit, so that a leader need not read
 them back.
 
@@ -149,7 +149,8 @@ class Log:
     def truncate(self, first: int) -> None:
         """Remove the entries from `first` on, which conflict with a later leader's (Raft §5.3).
 
-        If a write is in flight, its completion does not mark the removed indexes as durable (R21).
+        If a write is in flight, its completion does not mark the removed indexes as durable,
+        because it stored the old entries and not their replacements.
         """
         assert self.commit < first <= self.last, "can truncate only uncommitted entries"
         for index in range(first, self.last + 1):

@@ -157,7 +157,8 @@ class Heartbeat(Message, frozen=True, tag=8):
     """A leader's periodic heartbeat.
 
     Attributes:
-        commit: The commit index, capped at the receiver's match index (R19).
+        commit: The commit index, capped at the receiver's match index, beyond which the logs may
+            differ.
         round: The latest ReadIndex round (thesis §6.4).
     """
 

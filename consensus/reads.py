@@ -1,13 +1,12 @@
 """Linearizable reads without a log entry: ReadIndex (thesis §6.4).
 
 A leader may serve a read at its commit index under two conditions: it has committed an entry of its
-own term (R48), and a quorum has responded to a heartbeat sent after the read arrived (R49). No
-other leader can then have committed anything newer. There are no lease-based reads, because clocks
-may pause (R50).
+own term, and a quorum has responded to a heartbeat sent after the read arrived. No other leader can
+then have committed anything newer. There are no lease-based reads, because clocks may pause.
 
 Heartbeat rounds are numbered within a term and never reused. A read waits for a round that starts
 after it. A follower numbers its requests sequentially from a random start, independently of the
-driver's tokens. A delayed response therefore never serves a later read (R49), even after a restart.
+driver's tokens. A delayed response therefore never serves a later read, even after a restart.
 """
 
 from collections import Counter, deque
@@ -186,7 +185,7 @@ class PendingReads:
         return True
 
     def handle_reply(self, reply: ReadReply) -> None:
-        """Handle the leader's response to a read. Unexpected responses are ignored (R49)."""
+        """Handle the leader's response to a read. Unexpected responses are ignored."""
         forwarded = self._forwarded.pop(reply.token, None)
         if forwarded is not None:
             index = None if reply.index is None else RaftIndex(reply.index)

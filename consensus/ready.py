@@ -157,7 +157,7 @@ class SoftState(msgspec.Struct, frozen=True):
 class SnapshotRequest(msgspec.Struct, frozen=True):
     """A request to fetch the snapshot at `point` or later, because the leader compacted its log.
 
-    The driver may fetch it from any node and must verify it. The leader's claim is not proof (R41).
+    The driver may fetch it from any node and must verify it. The leader's claim is not proof.
     """
 
     leader: NodeId

@@ -3,8 +3,7 @@
 The record header has one *line* per grant, with counts and the RFC 6962 root of that grant's items.
 The items form the attachment, grouped by grant in the order of the lines. A receipt is validated
 against its grant *at its position in the ledger*: a receipt ordered after a revocation is refused,
-even if its author was unaware of the revocation (promise P2). A record is accepted or refused
-atomically.
+even if its author was unaware of the revocation. A record is accepted or refused atomically.
 
 A receipt commits to content that is never stored on the ledger:
 
@@ -214,8 +213,8 @@ class Receipt(Format, frozen=True, tag=1):
 class Acknowledgement(Format, frozen=True, tag=2):
     """The consumer's confirmation that it received the committed content.
 
-    It repeats only what the consumer verified (promise P1). Of an external exchange, the consumer
-    can verify nothing, and confirms only that it took place.
+    It repeats only what the consumer verified. Of an external exchange, the consumer can verify
+    nothing, and confirms only that it took place.
 
     Attributes:
         receipt_record: Id of the record that contains the receipt.

@@ -10,7 +10,7 @@ directly follows the other but does not extend it. A leader never overwrites an 
 term (Raft §5.3, Leader Append-Only), and its term and vote are durable before it signs.
 
 A node is accused only if both signatures are valid. Crashes, restarts and lost messages never make
-an honest node sign such a pair, so they cause no false accusations (scenario A3).
+an honest node sign such a pair, so they cause no false accusations.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -9,10 +9,9 @@
         <─ data ─  verify the content against the certified receipt in the local ledger
                    submit the acknowledgement
 
-Promise P1: the provider releases nothing before its receipt is certified, and the consumer returns
-nothing to the application before it has verified that receipt in its own copy of the ledger.
-Promise P2: once a provider's node has executed or is submitting a revocation, it sends no further
-chunk.
+The provider releases nothing before its receipt is certified, and the consumer returns nothing to
+the application before it has verified that receipt in its own copy of the ledger. Once a provider's
+node has executed or is submitting a revocation, it sends no further chunk.
 
 These three subpackages do not import each other. The docstring of each lists its steps:
 

@@ -173,8 +173,8 @@ def plan_recovery(
 ) -> RecoveryPlan:
     """Look up in the local ledger the exchanges that a provider's shutdown interrupted.
 
-    A restart closes every release window (promise P2). Each exchange is searched for from the
-    height at which it was prepared, with one of these results:
+    A restart closes every release window. Each exchange is searched for from the height at which it
+    was prepared, with one of these results:
 
     - No receipt: its record may be in flight, or in a block that this node does not have yet.
     - Acknowledged by the consumer: the data was delivered.

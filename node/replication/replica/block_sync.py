@@ -14,8 +14,6 @@
    response is still used.
 5. No peer is trusted, so any peer may be queried: the one that has cost the least time, at first
    the leader. A slow or hostile peer thus gets no more than its share of the time.
-
-See also R40 and R41 in docs/internals/pitfalls.md.
 """
 
 from collections import deque

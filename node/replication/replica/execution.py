@@ -378,8 +378,7 @@ class Executor:
     def _install(self) -> None:
         """Install the last synced block in Raft, in the same batch as the block.
 
-        A crash then cannot leave the ledger and the log inconsistent (R40 in
-        docs/internals/pitfalls.md).
+        A crash then cannot leave the ledger and the log inconsistent.
         """
         point, self._to_install = self._to_install, None
         if point is not None:

@@ -18,8 +18,7 @@ class EffectExecutor:
     """Dispatches each effect, and feeds the results of writes and signature checks back.
 
     The replica emits an effect that depends on a batch only after that batch is reported durable. A
-    failed write is fatal, because the contents of the disk are then unknown (R42 in
-    docs/internals/pitfalls.md).
+    failed write is fatal, because the contents of the disk are then unknown.
     """
 
     def __init__(

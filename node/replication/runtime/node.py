@@ -202,7 +202,7 @@ class Node:
             on_step=self._on_step,
             check_clocks=self.peer_monitor.check_clocks,
             should_pause=lambda: self.clock.is_on_hold,
-            # A leader whose disk has stalled must step down (R47 in docs/internals/pitfalls.md).
+            # A leader with a stalled disk executes nothing, yet its heartbeats prevent an election.
             should_step_down=lambda: writer.pending_s > election_s,
             should_transfer_leadership=lambda: self.in_maintenance and self.can_transfer_leadership,
         )

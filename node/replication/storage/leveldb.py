@@ -222,7 +222,7 @@ class LedgerStore:
         """Write a batch atomically and fsync it.
 
         Raises:
-            Unavailable: The write failed. The node must stop (R42 in docs/internals/pitfalls.md).
+            Unavailable: The write failed. The node must stop, since the disk's state is unknown.
         """
         self.prepare(batch)()
 

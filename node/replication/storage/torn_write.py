@@ -3,7 +3,7 @@
 Every write is fsynced before it is acknowledged, and before the next one starts. At most one record
 can therefore be incomplete: the last one in the newest log or in the manifest. LevelDB either
 reports that as corruption or skips it silently. This module distinguishes it from damage to
-acknowledged data (R43 and A7 in docs/internals/pitfalls.md):
+acknowledged data, whose silent loss could make the node contradict what it has signed:
 
 * An incomplete record in the newest file, with no record after it, is a torn write.
 * Any other checksum mismatch is corruption. Nothing is modified, and the node stops.

@@ -163,7 +163,7 @@ async def submit(
     """Submit a signed record and wait for the outcome.
 
     If the record ends or suspends a grant, the node immediately stops releasing data under that
-    grant (promise P2), unless the ledger would refuse the record.
+    grant, unless the ledger would refuse the record.
 
     Args:
         sender: Name of the submitting token.
@@ -238,7 +238,7 @@ GRANT_STOPPING_KINDS = ("grant.revoke", "grant.suspend", "emergency.review")
 async def block_releases(
     department: DepartmentContext, grant_id: bytes, record: Record
 ) -> AsyncIterator[None]:
-    """Block releases under a grant while the record that ends or suspends it is submitted (P2).
+    """Block releases under a grant while the record that ends or suspends it is submitted.
 
     Once the record is committed, the ledger itself forbids releases. If the wait times out, the
     node keeps resubmitting the record, even after a restart, and releases stay blocked until the

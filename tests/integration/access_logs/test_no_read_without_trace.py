@@ -1,4 +1,4 @@
-"""Promise P6 as a property of every kind of table source, on real nodes.
+"""People can see who accessed their data, with every kind of table source, on real nodes.
 
 Two registers differ only in Anna's values other than her identifier. Whatever the consumer asks,
 it gets the same status and rows from both, or she has an entry or a count in both runs.

@@ -1,4 +1,4 @@
-"""A provider with a modified node cannot obtain a false acknowledgement (promise P1)."""
+"""A provider with a modified node cannot obtain a false acknowledgement."""
 
 import asyncio
 from collections.abc import Callable, Iterator

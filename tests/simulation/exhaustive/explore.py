@@ -553,7 +553,7 @@ def has_durable_entry(peer: s.Facts, index: int, leader: s.Facts) -> bool:
 
 
 def check_match_monotonic(before: s.Facts, after: s.Facts) -> None:
-    """Check that a leader never lowers a match index within a term (R17)."""
+    """Check that a leader never lowers a match index within a term."""
     known = dict(after.match)
     for peer, match in before.match:
         if known.get(peer, match) < match:

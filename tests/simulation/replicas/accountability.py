@@ -1,7 +1,7 @@
 """End-of-run accountability checks, which run the auditor over the stores of all honest nodes.
 
-Crashes alone never lead to an accusation (A3). Conflicting certificates always lead to the
-accusation of a Byzantine node, and never of an honest one (A4).
+Crashes alone never lead to an accusation. Conflicting certificates always lead to the
+accusation of a Byzantine node, and never of an honest one.
 """
 
 from collections.abc import Iterator
@@ -43,7 +43,7 @@ def all_signatories(world: World) -> dict[NodeId, Signatory]:
 
 
 def accused(world: World) -> frozenset[bytes]:
-    """Return the nodes that the auditor accuses. Its input includes forgeries (A10)."""
+    """Return the nodes that the auditor accuses. Its input includes forgeries."""
     signatories = all_signatories(world)
     forged = Checkpoint(world.consortium.ledger_id, 1, 2, b"\x07" * 32)
     found = find_equivocations(
@@ -87,7 +87,7 @@ def has_conflicting_certificates(world: World) -> bool:
 def certified_blocks(world: World, disk: Disk) -> Iterator[tuple[int, bytes, VoterSets]]:
     """Yield the height, hash and voters of each block that a disk's certificates cover.
 
-    A voter change needs its own certificate. Without one, later blocks do not count (A11).
+    A voter change needs its own certificate. Without one, later blocks do not count.
     """
     prefix = store_keys.CERTIFICATE
     heights = {parse_certificate(disk.values[key]).height for key in disk.keys.get(prefix[0], ())}
@@ -103,7 +103,7 @@ def certified_blocks(world: World, disk: Disk) -> Iterator[tuple[int, bytes, Vot
 
 
 def check_evidence(world: World) -> None:
-    """Check that the evidence stored by honest nodes verifies with public keys alone (A9)."""
+    """Check that the evidence stored by honest nodes verifies with public keys alone."""
     signatories = all_signatories(world)
 
     def proposed(evidence: SignedProposal) -> bool:
@@ -138,7 +138,7 @@ def check_evidence(world: World) -> None:
 
 
 def check_accountability(world: World) -> None:
-    """Check that a certified fork is attributed to a Byzantine node and to no honest one (A4)."""
+    """Check that a certified fork is attributed to a Byzantine node and to no honest one."""
     accused_nodes = accused(world)
     assert accused_nodes <= world.byzantine, "an honest node is accused"
     world.counts["byzantine-accused"] += len(accused_nodes)
@@ -154,5 +154,5 @@ def check_accountability(world: World) -> None:
 
 
 def check_no_accusations(world: World) -> None:
-    """Check that crashes cause no accusation (A3)."""
+    """Check that crashes cause no accusation."""
     assert not accused(world), "an honest node is accused"

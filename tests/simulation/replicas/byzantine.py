@@ -130,14 +130,14 @@ class ByzantineNodes:
     # Attacks. Each returns the message unchanged if it does not apply.
 
     def _commit(self, _: bytes, message: Any) -> Any:
-        """Inflate the commit index (A12)."""
+        """Inflate the commit index."""
         if not isinstance(message, m.Append | m.Heartbeat):
             return message
         excess = 1 + self._world.rng.below(3)
         return msgspec.structs.replace(message, commit=message.commit + excess)
 
     def _acknowledge(self, _: bytes, message: Any) -> Any:
-        """Acknowledge entries that are missing or not durable (R16, R22)."""
+        """Acknowledge entries that are missing or not durable."""
         if not isinstance(message, m.AppendReply | m.AppendRefused | m.HeartbeatReply):
             return message
         leader = self._world.rng.choice(self._world.nodes)
@@ -154,7 +154,7 @@ class ByzantineNodes:
         return m.VoteReply(message.term, True)
 
     def _equivocate(self, node: bytes, message: Any) -> Any:
-        """Propose a different entry for the same term and index (A1)."""
+        """Propose a different entry for the same term and index."""
         if not isinstance(message, m.Append) or not message.entries:
             return message
         entry = message.entries[0]
@@ -178,7 +178,7 @@ class ByzantineNodes:
         return msgspec.structs.replace(message, entries=(other,))
 
     def _sign_other_root(self, node: bytes, message: Any) -> Any:
-        """Sign a different root for an already signed height (A2)."""
+        """Sign a different root for an already signed height."""
         if not isinstance(message, Cosignatures):
             return message
         signed = msgspec.structs.replace(message.checkpoints[-1], root=b"\x07" * 32)
@@ -189,7 +189,7 @@ class ByzantineNodes:
         return Cosignatures((msgspec.structs.replace(signed, signature=signature),))
 
     def _certify(self, node: bytes, message: Any) -> Any:
-        """Announce a certificate with forged signatures (A5)."""
+        """Announce a certificate with forged signatures."""
         if not isinstance(message, Cosignatures):
             return message
         signed = message.checkpoints[-1]
@@ -206,7 +206,7 @@ class ByzantineNodes:
         return m.NewTerm(term, signed)
 
     def _serve(self, node: bytes, message: Any) -> Any:
-        """Serve a fabricated extra block under a forged certificate (R41)."""
+        """Serve a fabricated extra block under a forged certificate."""
         process = self._world.processes.get(node)
         if not isinstance(message, CertifiedBlocks) or not message.blocks or process is None:
             return message

@@ -116,7 +116,7 @@ class Clients:
             self.submit(world.rng.choice(world.nodes), record_id, raw)
 
     def retry(self, node: bytes) -> None:
-        """Resubmit a recent record, possibly to another node (R52)."""
+        """Resubmit a recent record, possibly to another node."""
         ids = list(self.sent)
         record_id = ids[len(ids) - 1 - self._world.rng.below(min(8, len(ids)))]
         self._world.count("retry", step=False)

@@ -113,17 +113,17 @@ class Faults:
         return True
 
     def _deaf(self, address: bytes) -> bool:
-        """Drop all messages to a node (R10)."""
+        """Drop all messages to a node."""
         return self._cut(lambda _, other: other == address)
 
     def _mute(self, address: bytes) -> bool:
-        """Drop all messages from a node (R10)."""
+        """Drop all messages from a node."""
         return self._cut(lambda one, _: one == address)
 
     def _stale_leader(self, address: bytes) -> bool:
         """Isolate the leader and replay old heartbeat replies to it.
 
-        The replies arrive often enough that it does not notice the partition (R48 to R50).
+        The replies arrive often enough that it does not notice the partition.
         """
         world = self._world
         leader = self._leader()
@@ -144,12 +144,12 @@ class Faults:
         return True
 
     def _mute_leader(self, _: bytes) -> bool:
-        """Drop the leader's outgoing messages, so only it learns what is committed (R48)."""
+        """Drop the leader's outgoing messages, so only it learns what is committed."""
         leader = self._leader()
         return leader is not None and self._mute(leader)
 
     def _leader_in_minority(self, _: bytes) -> bool:
-        """Partition the leader into a minority (R17, R18).
+        """Partition the leader into a minority.
 
         The minority's replies are replayed if the node leads again in a later term.
         """
@@ -197,7 +197,7 @@ class Faults:
         return None
 
     def _partial(self, address: bytes) -> bool:
-        """Leave a node connected to one peer while the others stay fully connected (R9)."""
+        """Leave a node connected to one peer while the others stay fully connected."""
         neighbour = self._world.rng.choice(self._world.nodes)
         return self._cut(
             lambda one, other: address in (one, other) and neighbour not in (one, other)
@@ -230,14 +230,14 @@ class Faults:
         return True
 
     def _crash_between_effects(self, address: bytes) -> bool:
-        """Schedule a crash between upcoming effects (R2, R40, R45). Counted when it happens."""
+        """Schedule a crash between upcoming effects. Counted when it happens."""
         process = self._world.processes.get(address)
         if process is not None and process.effects_until_crash is None:
             process.effects_until_crash = self._world.rng.below(12)
         return False
 
     def _restart_all(self, _: bytes) -> bool:
-        """Cut the power of all nodes (R45). Usually skipped, so that runs still make progress."""
+        """Cut the power of all nodes. Usually skipped, so that runs still make progress."""
         world = self._world
         if not world.rng.chance(0.2):
             return False
@@ -247,7 +247,7 @@ class Faults:
         return True
 
     def _pause(self, address: bytes) -> bool:
-        """Pause a process. On resuming, it receives all queued inputs at once (R49, R50)."""
+        """Pause a process. On resuming, it receives all queued inputs at once."""
         world = self._world
         process = world.processes.get(address)
         if process is None or process.paused:
@@ -258,7 +258,7 @@ class Faults:
         return True
 
     def _transfer(self, _: bytes) -> bool:
-        """Start a leadership transfer to a random node (R13, R14)."""
+        """Start a leadership transfer to a random node."""
         world = self._world
         for address, process in world.processes.items():
             raft = process.replica.raft
@@ -270,7 +270,7 @@ class Faults:
     # Disk faults.
 
     def _fail_next(self, address: bytes, kind: str) -> bool:
-        """Make the next write fail (R42). Counted when it happens."""
+        """Make the next write fail. Counted when it happens."""
         disk = self._world.disks[address]
         if disk.failing or disk.damaged:
             return False
@@ -287,7 +287,7 @@ class Faults:
         return self._fail_next(address, "disk-full")
 
     def _slow_disk(self, address: bytes) -> bool:
-        """Temporarily make writes slower than an election timeout (R47)."""
+        """Temporarily make writes slower than an election timeout."""
         world = self._world
         disk = world.disks[address]
         disk.delay_ms = world.rng.below(3 * world.options.timeout_ms)
@@ -311,7 +311,7 @@ class Faults:
         world.restart_later(address)
 
     def _bit_rot(self, address: bytes) -> bool:
-        """Corrupt stored values. Reading one terminates the node; there is no repair (R43)."""
+        """Corrupt stored values. Reading one terminates the node; there is no repair."""
         disk = self._world.disks[address]
         if not disk.tip_height or not self._may_lose(address):
             return False
@@ -324,7 +324,7 @@ class Faults:
         return True
 
     def _misdirected_read(self, address: bytes) -> bool:
-        """Make a read return a different log entry with a valid checksum (R46)."""
+        """Make a read return a different log entry with a valid checksum."""
         disk = self._world.disks[address]
         last = disk.last_entry
         if last < 2 or not self._may_lose(address):
@@ -335,7 +335,7 @@ class Faults:
         return True
 
     def _store_rollback(self, address: bytes) -> bool:
-        """Restore the store from a backup, which excludes the keys and the watermark (A7).
+        """Restore the store from a backup, which excludes the keys and the watermark.
 
         If the node has no backup yet, back up every store that has none instead.
         """

@@ -152,13 +152,13 @@ class Governance:
         return self._readmit() or self._propose_replacement("replace", self._random_voter())
 
     def _readmit(self) -> bool:
-        """Replace a node that has lost its disk with one that has a new key (R36, A7)."""
+        """Replace a node that has lost its disk with one that has a new key."""
         world = self._world
         lost = [node for node in world.voter_tracker.members if node in world.dead]
         return bool(lost) and self._propose_replacement("readmit", world.rng.choice(lost))
 
     def _revoke_key(self) -> bool:
-        """Propose revoking a department's record key, with or without its consent (A8)."""
+        """Propose revoking a department's record key, with or without its consent."""
         key = self._world.keyring.spare_key(self._random_department())
         return key is not None and self._propose("revoke-key", RevokeKey(key), Change())
 
@@ -245,7 +245,7 @@ class Governance:
         return [node for node in learners if node != self._world.hostile]
 
     def _random_voter(self) -> bytes:
-        """Choose a target voter, with a bias towards the leader so that it removes itself (R31)."""
+        """Choose a target voter, with a bias towards the leader so that it removes itself."""
         world = self._world
         target = world.voter_tracker.target
         leading = [

@@ -338,7 +338,7 @@ class InvariantChecker:
                 assert known >= entered, "left an uncertified joint configuration"
 
     def _check_commit(self, observed: _Observed, raft: Raft, *, led: bool) -> None:
-        """Check a new commit index. `led`: the node leads, or did until this step (R31)."""
+        """Check a new commit index. `led`: the node leads, or did until this step."""
         commit = raft.commit_index
         assert commit >= observed.commit, "the commit index decreased"
         assert raft.applied_index <= commit <= raft.last_index, "committed beyond the log's end"

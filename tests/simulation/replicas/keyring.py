@@ -1,4 +1,4 @@
-"""Rotation of record keys during use, and an independent model that checks it (A8).
+"""Rotation of record keys during use, and an independent model that checks it.
 
 A department adds or revokes a key with a record signed by a current key (`contracts.keys`). A
 governance vote can also revoke one. Departments usually sign with their newest enrolled key, and
@@ -157,7 +157,7 @@ class KeyModel:
         self.counts = {"key-added": 0, "key-revoked": 0}
 
     def record(self, record: Record) -> None:
-        """Check that the next record's key is valid (A8), then apply the record."""
+        """Check that the next record's key is valid, then apply the record."""
         header = record.header
         in_force = self._owner.get(header.key) == header.department
         assert in_force, "a record was accepted with an invalid key"

@@ -213,7 +213,7 @@ def _many_elections(options: Options, rng: RandomSource) -> None:
 
 
 def _slow_disks(options: Options, rng: RandomSource) -> None:
-    """Make writes as slow as an election, so that state changes while one is in flight (R21)."""
+    """Make writes as slow as an election, so that state changes while one is in flight."""
     options.election_ticks = 4
     options.heartbeat_ticks = 1
     options.disk_ms = (1, rng.choice((1, 2)) * options.timeout_ms)
@@ -226,7 +226,7 @@ def _slow_disks(options: Options, rng: RandomSource) -> None:
 
 
 def _many_reads(options: Options, rng: RandomSource) -> None:
-    """Read often while leaders are paused and replaced (R48 to R51)."""
+    """Read often while leaders are paused and replaced."""
     options.read_share = 0.7
     options.client_gap_ms = max(1, options.timeout_ms // 16)
     options.burst = 1
@@ -239,7 +239,7 @@ def _many_reads(options: Options, rng: RandomSource) -> None:
 
 
 def _long_divergence(options: Options, rng: RandomSource) -> None:
-    """Keep writing to isolated leaders while the rest of the cluster moves on (R17, R27)."""
+    """Keep writing to isolated leaders while the rest of the cluster moves on."""
     options.small = True
     options.client_gap_ms = max(1, options.timeout_ms // 32)
     options.burst = 3
@@ -259,7 +259,7 @@ def _jumping_clocks(options: Options, rng: RandomSource) -> None:
 
 
 def _changing_members(options: Options, rng: RandomSource) -> None:
-    """Add, remove, fail and replace nodes while logs are compacted (R28 to R37)."""
+    """Add, remove, fail and replace nodes while logs are compacted."""
     options.membership_share = 0.6
     options.rotation_share = 0.1
     options.log_entries_retained = rng.choice((5, 0, 30))
@@ -270,7 +270,7 @@ def _changing_members(options: Options, rng: RandomSource) -> None:
 
 
 def _changing_keys(options: Options, rng: RandomSource) -> None:
-    """Rotate record keys while departments sign with both old and new ones (A8)."""
+    """Rotate record keys while departments sign with both old and new ones."""
     _small_cluster(options, rng)
     options.rotation_share = 0.7
     options.membership_share = rng.choice((0.1, 0.0))
@@ -282,7 +282,7 @@ def _changing_keys(options: Options, rng: RandomSource) -> None:
 
 
 def _rolling_upgrade(options: Options, rng: RandomSource) -> None:
-    """Partition and reconnect nodes of two versions (R6)."""
+    """Partition and reconnect nodes of two versions."""
     _small_cluster(options, rng)
     options.nodes = options.voters = rng.choice((5, 3, 7))
     options.mixed = True
@@ -293,7 +293,7 @@ def _rolling_upgrade(options: Options, rng: RandomSource) -> None:
 
 
 def _power_failures(options: Options, rng: RandomSource) -> None:
-    """Cut the power of one or all machines in the middle of a write (R40, R43, R45)."""
+    """Cut the power of one or all machines in the middle of a write."""
     _small_cluster(options, rng)
     options.torn = rng.choice((0.9, 0.5))
     options.crash_at_write = rng.choice((0.02, 0.05))
@@ -306,7 +306,7 @@ def _power_failures(options: Options, rng: RandomSource) -> None:
 
 
 def _failing_disks(options: Options, rng: RandomSource) -> None:
-    """Corrupt, wipe or roll back disks while the other nodes continue (R43 to R46, A7)."""
+    """Corrupt, wipe or roll back disks while the other nodes continue."""
     _small_cluster(options, rng)
     options.kinds = (*DATA_LOSS, "isolation")
     options.data_loss_share = 0.5
@@ -317,7 +317,7 @@ def _failing_disks(options: Options, rng: RandomSource) -> None:
 
 
 def _lagging_nodes(options: Options, rng: RandomSource) -> None:
-    """Keep nodes offline until the others have compacted the entries they need (R37 to R41)."""
+    """Keep nodes offline until the others have compacted the entries they need."""
     _small_cluster(options, rng)
     options.small = True
     options.loss = rng.choice((0.02, 0.1, 0.3))
@@ -333,7 +333,7 @@ def _lagging_nodes(options: Options, rng: RandomSource) -> None:
 
 
 def _stale_leaders(options: Options, rng: RandomSource) -> None:
-    """Have deposed leaders receive stale responses and serve reads (R48 to R50)."""
+    """Have deposed leaders receive stale responses and serve reads."""
     _small_cluster(options, rng)
     options.loss = rng.choice((0.1, 0.0, 0.3))
     options.delay_ms = (0, 5)
@@ -349,7 +349,7 @@ def _stale_leaders(options: Options, rng: RandomSource) -> None:
 
 
 def _stale_responses(options: Options, rng: RandomSource) -> None:
-    """Re-elect leaders with poorly replicated entries and replay old responses (R18)."""
+    """Re-elect leaders with poorly replicated entries and replay old responses."""
     _small_cluster(options, rng)
     options.nodes = options.voters = 5
     options.small = True

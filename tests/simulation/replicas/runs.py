@@ -308,7 +308,7 @@ def liveness_phase(world: World, clients: Clients) -> None:
 
 
 def stability_phase(world: World, healed: list[bytes]) -> None:
-    """Bring back the other nodes, at first deaf, and check that the leader survives (R8, R9, R12).
+    """Bring back the other nodes, at first deaf, and check that the leader survives.
 
     The leader check is skipped if a node has reached a later term, if older nodes campaign without
     pre-vote, if a voter change is pending, or if a clock has jumped.

@@ -118,7 +118,7 @@ def _decide(world: World, action: Action) -> None:
 
 
 def _unaware_voter(seed: int) -> None:
-    """Promote a learner without its knowledge, then make its vote necessary (R32).
+    """Promote a learner without its knowledge, then make its vote necessary.
 
     Block sync responses to it are dropped, since they would reveal the promotion.
     """
@@ -164,7 +164,7 @@ def _is_config_change_proposed(world: World) -> bool:
 
 
 def _forged_blocks(seed: int) -> None:
-    """Serve an unsigned block to a node that needs entries the others have compacted (R41)."""
+    """Serve an unsigned block to a node that needs entries the others have compacted."""
     world = _world(seed, nodes=3, log_entries_retained=5)
     lagging = next(node for node in world.nodes if node != _leader(world))
     world.crash(lagging)
@@ -187,7 +187,7 @@ def _forged_blocks(seed: int) -> None:
 
 
 def _leads_again(seed: int) -> None:
-    """Re-elect a leader after a peer has lost an entry that it acknowledged (R18, Raft §5.3).
+    """Re-elect a leader after a peer has lost an entry that it acknowledged (Raft §5.3).
 
     The old leader replicates an entry to one peer. A second leader overwrites it on that peer only.
     Nodes that have neither entry re-elect the old leader. The peer's stale acknowledgement then
@@ -230,7 +230,7 @@ def _leads_again(seed: int) -> None:
 
 
 def _uncertified_leave(seed: int) -> None:
-    """Replace a node while withholding the certificate of the block that removes it (A11)."""
+    """Replace a node while withholding the certificate of the block that removes it."""
     world = _world(seed, nodes=3)
     old = world.consortium.checkpoint_signer("health").public_key
     if _leader(world) == old:
@@ -255,7 +255,7 @@ def _uncertified_leave(seed: int) -> None:
 
 
 def _left_alone(seed: int) -> None:
-    """Isolate a voter until all nodes that it knows have been replaced (R37)."""
+    """Isolate a voter until all nodes that it knows have been replaced."""
     world = _world(seed, nodes=3)
     first, second, lagging = world.consortium.node_ids
     others = [first, second]
@@ -303,7 +303,7 @@ def split_by_twins(
 
 
 def _uneven_fork(seed: int) -> None:
-    """Fork five voters so that no two conflicting signatures cover the same tree size (A2)."""
+    """Fork five voters so that no two conflicting signatures cover the same tree size."""
     world, honest = split_by_twins(seed)
     for side, records in enumerate((1, 5)):
         for number in range(records):

@@ -69,7 +69,7 @@ BYZANTINE_OUTCOMES = (
     "certified-fork",
     "byzantine-accused",
 )
-"""Outcomes of Byzantine runs, including their membership changes (A2, A11)."""
+"""Outcomes of Byzantine runs, including their membership changes."""
 
 
 @dataclass(slots=True)

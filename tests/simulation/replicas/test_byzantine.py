@@ -35,7 +35,7 @@ def test_byzantine_run_is_deterministic() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_fork_with_voter_change_is_attributed_only_to_byzantine_node(seed: int) -> None:
-    """A11: one of five voters runs twice. Each twin has a majority with two honest voters."""
+    """One of five voters runs twice. Each twin has a majority with two honest voters."""
     world, honest = split_by_twins(seed)
     here, there = honest[0], honest[2]
     motion = ChangeVoters((), (there,))

@@ -1,4 +1,4 @@
-"""A replica stores evidence of a leader's equivocation before truncating its log (A1)."""
+"""A replica stores evidence of a leader's equivocation before truncating its log."""
 
 from collections.abc import Sequence
 

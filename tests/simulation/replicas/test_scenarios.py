@@ -71,7 +71,7 @@ def test_record_submitted_to_three_nodes_is_appended_once() -> None:
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
 )
 def test_leader_is_stable_under_partial_connectivity(seed: int) -> None:
-    """R9: nodes 1, 2 and 3 are fully connected. Node 4 reaches only 2, and node 5 only 3."""
+    """Nodes 1, 2 and 3 are fully connected. Node 4 reaches only 2, and node 5 only 3."""
     world, clients = cluster(seed, 5)
     one, two, three, four, five = world.nodes
     seen = {(one, two), (one, three), (two, three), (two, four), (three, five)}

@@ -406,7 +406,7 @@ class World:
                 check_bounds(process.replica, self.settings)
 
     def _check_leadership(self, process: Process) -> None:
-        """Check that a leader has a responsive disk and has heard from a quorum (R10, R47)."""
+        """Check that a leader has a responsive disk and has heard from a quorum."""
         raft = process.replica.raft
         if raft.role is not Role.LEADER or process.replica.status.is_final:
             return
@@ -575,7 +575,7 @@ class World:
     def _write_failed(
         self, address: bytes, process: Process, batch: ports.Batch, error: NodeError
     ) -> None:
-        """Crash and restart a node after a failed write, which may or may not be durable (R42)."""
+        """Crash and restart a node after a failed write, which may or may not be durable."""
         assert self.processes[address] is process and batch.number and error.remedy
         self.crash(address)
         self.restart_later(address)
@@ -651,7 +651,7 @@ def _is_voter(address: bytes, sets: tuple[tuple[bytes, ...], ...]) -> bool:
 
 
 def disk_stalls(world: World, process: Process) -> bool:
-    """Return True if a write has outlasted an election timeout, as in `runtime` (R47)."""
+    """Return True if a write has outlasted an election timeout, as in `runtime`."""
     timeout_ms = world.options.election_ticks * TICK_MS
     return process.writing is not None and world.now_ms - process.writing_since_ms > timeout_ms
 

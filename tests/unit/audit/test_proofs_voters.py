@@ -1,4 +1,4 @@
-"""Voter changes: the voter chain of proofs, and forks around a change (scenario A11)."""
+"""Voter changes: the voter chain of proofs, and forks around a change."""
 
 import json
 import random
@@ -136,7 +136,7 @@ def test_chain_with_reordered_or_duplicate_block_is_rejected(trunk: Branch) -> N
         TrustRoot(trunk.genesis, elsewhere)
 
 
-# Scenario A11.
+# Forks around a voter change.
 
 
 def test_change_not_signed_by_old_voters_is_rejected(trunk: Branch) -> None:

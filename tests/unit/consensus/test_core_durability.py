@@ -1,4 +1,4 @@
-"""Disk failures and client retries, as far as they concern the core: R42, R45 to R47, R52, R53."""
+"""Disk failures and client retries, as far as they concern the core."""
 
 import pytest
 from support.raft_cluster import FIVE, A, B, C, Cluster, Node, make_append, make_log, messages_of

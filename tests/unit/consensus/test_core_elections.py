@@ -1,4 +1,4 @@
-"""Leader election: pitfalls R2 to R8, signed consents and clock skew."""
+"""Leader election: votes, pre-votes, diverged terms, signed consents and clock skew."""
 
 import msgspec
 import pytest
@@ -31,7 +31,7 @@ def vote_for(node: bytes, term: int, *, last: int = 0, last_term: int = 0) -> m.
     return m.VoteRequest(term, last, last_term, 0)
 
 
-# R2, R3: at most one vote per term.
+# At most one vote per term.
 
 
 def test_r2_vote_is_sent_only_when_durable() -> None:
@@ -91,7 +91,7 @@ def test_r3_stepping_down_within_term_keeps_vote(role: Role) -> None:
     assert node.receive(C, vote_for(C, 1)) == [(C, m.VoteReply(1, False))]
 
 
-# R4, R5: what counts as a vote.
+# What counts as a vote.
 
 
 def test_r4_pre_vote_does_not_count_as_vote() -> None:
@@ -228,7 +228,7 @@ def test_pre_candidate_rejected_by_quorum_becomes_follower() -> None:
     assert node.raft.role is Role.FOLLOWER
 
 
-# R6, R7: diverged terms and mismatched settings.
+# Diverged terms and mismatched settings.
 
 
 def test_r6_nodes_with_old_and_new_terms_converge() -> None:
@@ -277,7 +277,7 @@ def test_r7_node_without_pre_vote_campaigns_immediately() -> None:
     assert sent == [(B, m.VoteRequest(1, 0, 0, 0)), (C, m.VoteRequest(1, 0, 0, 0))]
 
 
-# R8: vote requests while a leader is active.
+# Vote requests while a leader is active.
 
 
 def test_r8_old_leader_may_request_pre_vote() -> None:

@@ -1,4 +1,4 @@
-"""Byzantine leaders and voters, as far as the core detects them: R20, A1, A6 and A12."""
+"""Byzantine leaders and voters, as far as the core detects them."""
 
 import pytest
 from support.raft_cluster import (
@@ -316,7 +316,7 @@ def test_entries_of_earlier_terms_keep_their_proposers() -> None:
     assert node.raft.entry(1).entry.proposer == C
 
 
-# R20, A12: committed entries are never removed.
+# Committed entries are never removed.
 
 
 def test_r20_append_replacing_committed_entry_is_rejected_and_recorded() -> None:
@@ -408,7 +408,7 @@ def test_one_false_vote_can_halt_odd_sized_but_not_even_sized_cluster(
     assert accused == ({D} if voters is FIVE else set())
 
 
-# A6: an honest leader signs one entry per index.
+# An honest leader signs one entry per index.
 
 
 def test_a6_node_signs_one_proposal_per_term_and_index() -> None:

@@ -1,4 +1,4 @@
-"""Asynchronous writes, flow control and probing (R21 to R27), and `PeerProgress` in isolation."""
+"""Asynchronous writes, flow control and probing, and `PeerProgress` in isolation."""
 
 from typing import get_args
 
@@ -33,7 +33,7 @@ def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
     return node
 
 
-# R21, R22: durability tracking.
+# Durability tracking.
 
 
 def test_r21_superseded_write_marks_nothing_durable() -> None:
@@ -129,7 +129,7 @@ def test_responses_queued_behind_stalled_disk_are_deduplicated() -> None:
     assert node.receive(A, append, append) == [(A, second)] * 2
 
 
-# R23: probing terminates.
+# Probing terminates.
 
 
 def test_r23_caught_up_peer_leaves_probe_state_with_next_heartbeat() -> None:
@@ -282,7 +282,7 @@ def test_large_probe_gets_longer_timeout() -> None:
     assert [len(appends_to_silent_peer(node, 1)) for _ in range(6)] == [0, 0, 1, 0, 0, 1]
 
 
-# R24: in-flight windows.
+# In-flight windows.
 
 
 def test_r24_in_flight_messages_are_limited_and_heartbeats_continue() -> None:
@@ -343,7 +343,7 @@ def test_append_is_limited_by_entry_count(monkeypatch: pytest.MonkeyPatch) -> No
     ]
 
 
-# R25: the limit on uncommitted data.
+# The limit on uncommitted data.
 
 
 def test_r25_proposals_beyond_limit_are_refused_until_recovery() -> None:
@@ -388,7 +388,7 @@ def test_non_leader_refuses_proposals_and_reports_leader() -> None:
     assert node.raft.uncommitted_bytes == 0
 
 
-# R26: duplicates.
+# Duplicates.
 
 
 class DuplicatingCluster(Cluster):
@@ -443,7 +443,7 @@ def test_r26_duplicating_every_message_type_has_no_effect(copies: int) -> None:
     assert run_full_lifecycle(copies) == (once, kinds)
 
 
-# R27: long divergent logs.
+# Long divergent logs.
 
 
 def test_r27_long_conflict_is_resolved_in_one_round_trip_per_term() -> None:

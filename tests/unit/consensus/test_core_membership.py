@@ -1,4 +1,4 @@
-"""Membership changes by joint consensus: R12, R28 to R36, and the safety argument in `core`."""
+"""Membership changes by joint consensus, and the safety argument in `core`."""
 
 import pytest
 from support.raft_cluster import (
@@ -100,7 +100,7 @@ def test_configuration_changes_one_step_at_a_time() -> None:
 
 def test_invalid_configuration_transition_is_driver_error() -> None:
     node = Node(A)
-    with pytest.raises(AssertionError, match=r"^overlapping voter changes \(R30\)$"):
+    with pytest.raises(AssertionError, match=r"^overlapping voter changes$"):
         node.raft.adopt(WITHOUT_A)
 
 
@@ -188,7 +188,7 @@ def test_node_with_leave_joint_entry_campaigns_jointly_after_restart() -> None:
     for name in (B, C, D):
         cluster.restart(name)
         node = cluster[name]
-        newest = b"enter" if name == D else b"leave"  # a new voter receives it later (R54)
+        newest = b"enter" if name == D else b"leave"  # a new voter receives it later
         assert node.raft.entry(node.raft.last_index).entry.data == newest
         assert node.raft.configuration == JOINT_A_LEAVES
     cluster.cut.clear()
@@ -196,7 +196,7 @@ def test_node_with_leave_joint_entry_campaigns_jointly_after_restart() -> None:
     assert cluster.wait_for_leader().raft.configuration == WITHOUT_A_SERVED
 
 
-# R12: removed nodes.
+# Removed nodes.
 
 
 @pytest.mark.parametrize("served", [True, False])
@@ -229,7 +229,7 @@ def test_r12_leader_is_protected_without_pre_vote() -> None:
     assert (node.raft.role, node.raft.term) == (Role.LEADER, 1)
 
 
-# R28, R30: one change at a time.
+# One change at a time.
 
 
 def test_r28_change_requires_committed_entry_of_current_term() -> None:
@@ -303,7 +303,7 @@ def test_r30_new_leader_treats_inherited_entries_as_pending_change() -> None:
     assert node.raft.propose(b"x", changes_configuration=True) == 4
 
 
-# R31: a leader that removes itself.
+# A leader that removes itself.
 
 
 def test_r31_removed_leader_commits_without_itself_and_transfers_leadership() -> None:
@@ -424,7 +424,7 @@ def test_r31_transfer_in_progress_continues() -> None:
     assert (node.raft.configuration, node.raft.transferee) == (WITHOUT_A, C)
 
 
-# R32, R35: which nodes vote, campaign and receive entries.
+# Which nodes vote, campaign and receive entries.
 
 
 def test_r32_learner_unaware_of_its_promotion_still_votes() -> None:
@@ -575,7 +575,7 @@ def test_clock_rejection_by_removed_node_is_discarded() -> None:
     assert node.raft.role is Role.FOLLOWER
 
 
-# R54: a leader can always be elected during a membership change.
+# A leader can always be elected during a membership change.
 
 
 def test_r54_new_voter_unknown_to_some_nodes_cannot_block_elections() -> None:
@@ -657,7 +657,7 @@ def test_r54_elected_new_voter_transfers_to_voter_known_to_all() -> None:
 
 
 def test_r54_unelectable_node_gets_entry_only_after_majority_has_it() -> None:
-    """An entry of an earlier term may be overwritten even if a majority has it (R1)."""
+    """An entry of an earlier term may be overwritten even if a majority has it."""
     node = Node(A, LEARNING, log=make_log(1), term=1)
     sent = node.become_leader()
     sent += node.acknowledge(B, 1)
@@ -692,11 +692,11 @@ def test_r54_departing_voter_is_never_sole_recipient_of_later_entry() -> None:
     assert messages_of(m.Append, node.acknowledge(D, 3), B)
 
 
-# R36: a node that lost its store is a different node.
+# A node that lost its store is a different node.
 
 
 def test_r36_node_with_lost_log_is_not_elected_by_nodes_that_have_it() -> None:
-    """The driver decides whether it may vote, since an empty store gives no indication (A7)."""
+    """The driver decides whether it may vote, since an empty store gives no indication."""
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.write(leader, b"x")

@@ -1,4 +1,4 @@
-"""Linearizable reads (ReadIndex): R48 to R51, and the cases in which a read is refused."""
+"""Linearizable reads (ReadIndex), and the cases in which a read is refused."""
 
 from support.raft_cluster import (
     FIVE,

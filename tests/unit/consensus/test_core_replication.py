@@ -1,4 +1,4 @@
-"""Log replication: pitfalls R1 and R15 to R19, and the follower's append rule."""
+"""Log replication: the commit rule, progress tracking, and the follower's append rule."""
 
 import pytest
 from support.raft_cluster import (
@@ -35,7 +35,7 @@ def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
     return node
 
 
-# R1.
+# Entries of earlier terms are not committed by counting replicas.
 
 
 def test_r1_entry_of_earlier_term_is_not_committed_by_counting_replicas() -> None:
@@ -77,7 +77,7 @@ def test_r1_figure_8_overwritten_entry_was_never_applied() -> None:
         assert node.executed == [b"1@1", b"other2@3", b""]
 
 
-# R15, R16: effects of an append.
+# Effects of an append.
 
 
 def test_r15_delayed_append_removes_nothing() -> None:
@@ -166,7 +166,7 @@ def test_append_with_valid_start_and_invalid_tail_is_ignored_entirely() -> None:
             assert node.raft.last_index == known
 
 
-# R17, R18: the leader's progress tracking.
+# The leader's progress tracking.
 
 
 def test_r17_stale_rejection_does_not_move_progress_below_match() -> None:
@@ -237,7 +237,7 @@ def test_responses_of_non_members_are_ignored() -> None:
     assert (node.raft.progress(E), node.raft.commit_index) == (None, 0)
 
 
-# R19: commit indexes.
+# Commit indexes.
 
 
 def test_r19_commit_index_sent_to_peer_never_exceeds_its_match_index() -> None:

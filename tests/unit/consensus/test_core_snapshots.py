@@ -1,4 +1,4 @@
-"""Log compaction, snapshot offers and snapshot installation (R33, R34, R37 to R41)."""
+"""Log compaction, snapshot offers and snapshot installation."""
 
 import pytest
 from support.raft_cluster import (
@@ -456,7 +456,7 @@ def test_snapshot_above_commit_index_makes_node_follower(role: Role) -> None:
     assert messages_of(m.AppendReply, node.settle()) == []
 
 
-# R40: crashes.
+# Crashes.
 
 
 @pytest.mark.parametrize("crash", ["before the write", "after the write", "before it is heard"])
@@ -501,7 +501,7 @@ def test_r40_earlier_in_flight_write_does_not_make_new_log_durable() -> None:
     assert [reply.index for reply in messages_of(m.AppendReply, node.settle())] == [8, 9]
 
 
-# R37, R41 and whole clusters.
+# Catching up from a verified snapshot, in whole clusters.
 
 
 def slow_cluster() -> Cluster:

@@ -1,4 +1,4 @@
-"""Keeping, losing and taking over leadership (R9 to R11, R47), and the election timer."""
+"""Keeping, losing and taking over leadership, and the election timer."""
 
 import pytest
 from support.raft_cluster import (
@@ -32,7 +32,7 @@ def vote_for(node: bytes, term: int, *, last: int = 0, last_term: int = 0) -> m.
     return m.VoteRequest(term, last, last_term, 0)
 
 
-# R9, R10: partial network failures.
+# Partial network failures.
 
 
 def partial(settings: Settings) -> Cluster:
@@ -138,7 +138,7 @@ def test_isolated_leader_stays_without_check_quorum() -> None:
     assert node.raft.role is Role.LEADER
 
 
-# R11.
+# Acknowledgements that arrive after a later term.
 
 
 def test_r11_acks_after_higher_term_in_same_batch_are_ignored() -> None:

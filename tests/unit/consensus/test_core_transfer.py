@@ -1,4 +1,4 @@
-"""Leadership transfer: R13, R14, the voters' consents, and peers that do not support it."""
+"""Leadership transfer: its timeout, the voters' consents, and peers that do not support it."""
 
 import pytest
 from support.raft_cluster import (

@@ -1,4 +1,4 @@
-"""The consumer's verification of a release against its certified receipt (promise P1).
+"""The consumer's verification of a release against its certified receipt.
 
 The receipt is read from the consumer's own copy of the ledger, so the provider is not trusted.
 """
@@ -80,7 +80,7 @@ class ReceiptVerifier:
         hashes: Sequence[bytes],
         timeout_s: float,
     ) -> tuple[Receipt, RecordLocation]:
-        """Verify a release header against the certified receipt (promise P1) and the grant.
+        """Verify a release header against the certified receipt and the grant.
 
         An honest provider would have refused, and recorded, any request that exceeds the grant.
         For a write, the caller must also verify the content with `verify_outcome`.

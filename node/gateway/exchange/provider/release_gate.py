@@ -1,8 +1,8 @@
 """The release gate: decides before each chunk whether data may still leave the provider's node.
 
-The gate is what makes a revocation or a withdrawal of consent take effect during a transfer
-(promise P2 of the threat model). No other code makes this decision. It does no I/O and reads no
-clock, so the simulator runs it unchanged (`tests/simulation/replicas/race.py`).
+The gate is what makes a revocation or a withdrawal of consent take effect during a transfer. No
+other code makes this decision. It does no I/O and reads no clock, so the simulator runs it
+unchanged (`tests/simulation/replicas/race.py`).
 
     submitted ── receipt certified ──> open ── every chunk passes ──> complete
         │                               └─ a chunk is refused ─> stopped; the receipt is voided

@@ -214,7 +214,7 @@ class WriteExecutor:
         adapter, prepared, digest = job.adapter, exchange.prepared, None
         assert isinstance(adapter, CallAdapter), "only a call can be a write"
         try:
-            # Promise P2: no write is sent after a revocation, and no gate stands before the call.
+            # No write may be sent after a revocation, and the release gate covers only responses.
             check_refusal(self._authorizer.find_grant_change_refusal(prepared.request))
             if slot is None:
                 raise RpcError("not-certified", STALLED)

@@ -82,7 +82,7 @@ def forked(trunk: Branch, *, blocks: tuple[int, int] = (1, 1)) -> tuple[Branch, 
     return one, other
 
 
-# Scenario A1: one leader makes two proposals for the same index.
+# One leader makes two proposals for the same index.
 
 
 def test_only_equivocating_leader_is_accused(trunk: Branch) -> None:
@@ -157,7 +157,7 @@ def test_conflicting_entries_of_different_terms_accuse_nobody(trunk: Branch) -> 
     assert accused(one, other) == ()
 
 
-# Scenario A2: certified forks.
+# Certified forks.
 
 
 @pytest.mark.parametrize("blocks", [(1, 1), (1, 3), (4, 1), (3, 2)])
@@ -247,7 +247,7 @@ def test_stored_conflicting_certificate_with_path_suffices(trunk: Branch) -> Non
     assert accused(witness) == ()
 
 
-# Scenario A3, simplified: the state left by crashes accuses nobody.
+# The state left by crashes accuses nobody.
 
 
 def test_diverging_uncertified_heads_accuse_nobody(trunk: Branch) -> None:
@@ -266,7 +266,7 @@ def test_ledger_and_its_prefix_accuse_nobody(trunk: Branch) -> None:
     assert accused(trunk, longer) == accused(longer, trunk) == ()
 
 
-# Scenario A10: invalid input is never evidence.
+# Invalid input is never evidence.
 
 
 def test_forged_and_foreign_statements_are_not_evidence(trunk: Branch) -> None:

@@ -1,4 +1,4 @@
-"""`torn_write`: a torn tail is truncated and saved; corruption is rejected (R43)."""
+"""`torn_write`: a torn tail is truncated and saved; corruption is rejected."""
 
 import multiprocessing
 from collections.abc import Callable
