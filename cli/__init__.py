@@ -4,6 +4,7 @@ Start at `main`, which maps each command to its module. The shared modules are:
 
     client          HTTP client and connection options
     contexts        what `concordat login` saves
+    context_option  the --context option
     write_options   options and output of commands that write a record
     file_source     suggests and configures a file source, on the node's machine
     database_source the same for a database's table

@@ -13,7 +13,7 @@ import httpx2
 from click.core import ParameterSource
 
 from cli import contexts
-from cli.lazy_group import remember_option
+from cli.context_option import remember_option
 from cli.output import CommandError, collapse_whitespace, error_console
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, trust_ca
 from common.click_types import ExistingFile

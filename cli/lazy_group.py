@@ -1,4 +1,4 @@
-"""Click group helpers for lazy command loading, global options and error handling."""
+"""Click group helpers for lazy command loading and error handling."""
 
 import io
 import re
@@ -18,22 +18,6 @@ from common.click_options import asks_for_json
 
 _FORMAT_AS_OUTPUT = re.compile(
     r"(?:-o=?|--output=)(table|json|csv|yaml|wide|text|parquet|xlsx|html)", re.IGNORECASE
-)
-
-
-def remember_option(ctx: click.Context, option: click.Parameter, value: Any) -> None:
-    """Keep an option's value in `ctx.meta`, for code that all commands share."""
-    if value is not None:
-        ctx.meta[option.name] = value
-
-
-ContextOption = click.option(
-    "--context",
-    metavar="NAME",
-    is_eager=True,
-    expose_value=False,
-    callback=remember_option,
-    help="Use this context, saved by `concordat login`.",
 )
 
 
@@ -83,6 +67,6 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
         click.echo("\nAborted!", err=True)
         sys.exit(128 + signal.SIGINT)
     except Exception as error:  # noqa: BLE001 - a bug must not exit like a finding
-        from cli.errors import report_error
+        from cli.errors import report_error  # too slow to import for `concordat --help`
 
         report_error(error, ctx)

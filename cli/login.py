@@ -6,10 +6,12 @@ from pathlib import Path
 
 import click
 
+from audit.proofs.trust import TrustRoot
 from cli import contexts
 from cli.client import CaOption, connect, describe_identity, find_ca
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.proof_files import GenesisOption, VotersOption, read_genesis
+from cli.trust_anchor import save_voter_chain
 from common.click_help import SectionedGroup
 from common.text_files import read_text_file
 from common.tokens import read_token
@@ -64,8 +66,6 @@ def login(
     fingerprint = _check_genesis(name, saved, identity["ledger_id"])
     summary = {"context": name, "genesis": fingerprint or "none; to audit, log in with --genesis"}
     if voters_path is not None:
-        from cli.trust_anchor import save_voter_chain  # too slow to import for `concordat --help`
-
         if genesis is None:
             raise click.UsageError("--voters needs --genesis")
         chain = read_text_file(voters_path)
@@ -88,8 +88,6 @@ def _prompt_for_token() -> str:
 
 def _check_genesis(name: str, saved: contexts.SavedContext, ledger_id: str) -> str | None:
     """Verify the genesis, and return its fingerprint."""
-    from audit.proofs.trust import TrustRoot  # too slow to import for `concordat --help`
-
     if saved.genesis is None:
         return None
     genesis = parse_genesis_file(saved.genesis.encode())

@@ -6,7 +6,8 @@ from types import FrameType
 
 import click
 
-from cli.lazy_group import ContextOption, ErrorHandlingGroup, LazyCommands
+from cli.context_option import ContextOption
+from cli.lazy_group import ErrorHandlingGroup, LazyCommands
 from common.click_help import SectionedGroup
 from common.click_options import CONTEXT_SETTINGS, JsonOption
 
@@ -17,6 +18,21 @@ EXIT_CODES = {
     "3": "could not run: an unreachable node, a refused request, an unreadable file",
     "4": "unconfirmed: incomplete, or possibly signed with former voters' keys",
 }
+
+SUMMARIES = {
+    "context": "List the saved contexts, or switch to another.",
+    "dataset": "Browse and manage the dataset catalogue.",
+    "emergency": "Declare, confirm and review emergencies.",
+    "exchange": "Exchange data under grants.",
+    "grant": "Request, decide and end access to data.",
+    "ledger": "Browse the ledger's records and blocks.",
+    "login": "Save a node's URL and a token as the current context.",
+    "logout": "Delete a context, by default the current one.",
+    "node": "Inspect a node.",
+    "policy": "Decide grant requests automatically, with Cedar policies.",
+    "write": "Look up writes to services, and prove their filing.",
+}
+"""The first line of each command's help, repeated so that `--help` need not import the command."""
 
 AUDIT_SUMMARIES = {
     "check": "Verify a proof or an evidence bundle.",
@@ -46,6 +62,7 @@ AUDIT_SUMMARIES = {
         "For delegates": ("consortium",),
         "For operators (see also concordat-node)": ("node",),
     },
+    summaries=SUMMARIES,
     lists={"Exit codes": EXIT_CODES},
     context_settings=CONTEXT_SETTINGS,
     commands=LazyCommands(

@@ -21,8 +21,8 @@ from rich.progress import Progress
 from rich.text import Text
 
 from cli.cells import flatten, format_times, is_timestamp, show_last_valid_times, to_csv, to_json
+from cli.context_option import ContextOption
 from cli.files import open_output_file
-from cli.lazy_group import ContextOption
 from common import terminal
 from common.bidi import escape_for_terminal
 from common.click_options import JsonOption

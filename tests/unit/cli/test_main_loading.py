@@ -7,7 +7,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from cli.main import audit, main
+from cli.main import SUMMARIES, audit, main
 
 INTERRUPTED = """
 import os, signal, sys
@@ -29,7 +29,7 @@ main(sys.argv[2:])
     ("module", "words"),
     [
         ("rich", ["node", "status"]),
-        ("httpx2", ["--help"]),
+        ("httpx2", ["login", "--help"]),
         ("duckdb", ["audit", "sql", "--help"]),
         ("networkx", ["audit", "graph", "--help"]),
     ],
@@ -44,17 +44,37 @@ def test_interrupt_during_import_exits_without_traceback(module: str, words: lis
     assert (done.returncode, done.stderr.strip()) == (130, "Aborted!")
 
 
-def test_help_lists_every_command_without_importing_database() -> None:
+def list_imported_modules(entry_point: str, option: str) -> set[str]:
+    """Return the modules that a program imports, except for click and the standard library."""
     program = (
-        "import sys; from cli.main import main; main(['--help'], standalone_mode=False); "
-        "databases = {'duckdb', 'networkx', 'common.leveldb'}; "
-        "print(sorted(databases & set(sys.modules)))"
+        "import atexit, sys; atexit.register(lambda: print(*sys.modules, file=sys.stderr)); "
+        f"from {entry_point} import main; main()"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+        [sys.executable, "-c", program, option], capture_output=True, text=True, check=True
     )
-    assert all(f"\n  {name} " in done.stdout for name in main.commands)
-    assert done.stdout.endswith("[]\n")
+    ignored = {"click", *sys.stdlib_module_names}
+    return {name for name in done.stderr.split() if name.partition(".")[0] not in ignored}
+
+
+@pytest.mark.parametrize("entry_point", ["cli.main", "node.admin.launcher"])
+def test_help_imports_no_more_than_version_and_no_database(entry_point: str) -> None:
+    imported = list_imported_modules(entry_point, "--help")
+    assert entry_point in imported
+    assert imported <= list_imported_modules(entry_point, "--version")
+    assert imported.isdisjoint({"common.leveldb", "duckdb", "fastapi", "networkx", "sqlalchemy"})
+
+
+def test_help_imports_no_command() -> None:
+    imported = list_imported_modules("cli.main", "--help")
+    ours = {name for name in imported if name.startswith("cli.")}
+    assert ours == {"cli.context_option", "cli.lazy_group", "cli.main"}
+
+
+def test_summaries_are_the_first_lines_of_the_commands_help() -> None:
+    assert {
+        name: (main.commands[name].help or "").splitlines()[0] for name in SUMMARIES
+    } == SUMMARIES
 
 
 def test_audit_help_lists_every_command_in_a_section_without_importing_it() -> None:
