@@ -1,7 +1,7 @@
 """Selects the LevelDB binding. Other modules import it from here.
 
-`plyvel` has wheels for CPython 3.11. `plyvel-next`, a maintained fork with the same interface, has
-wheels for 3.12 and later. Both use the same file format.
+`plyvel` has wheels for CPython 3.11. `plyvel-next`, a fork with the same interface, has wheels for
+3.12 and later. Each can take over the other's stores; see docs/internals/dependencies.md.
 """
 
 import sys
