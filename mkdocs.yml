@@ -1,9 +1,9 @@
+# The configuration of the documentation site. Zensical builds it; run `make docs`.
 site_name: Concordat
 site_description: Data sharing between departments, with a verifiable record of every exchange.
 use_directory_urls: false # the site also works when opened from disk
 
 theme:
-  name: material
   font: false # load nothing from third parties
   features: [content.code.copy, navigation.footer, navigation.indexes, navigation.tabs]
   palette:
@@ -14,18 +14,8 @@ theme:
 
 extra_css: [site.css]
 
-hooks: [docs/generate/mkdocs_hooks.py]
+plugins: [meta, search] # meta applies a .meta.yml file to the pages of its directory
 exclude_docs: /generate/
-# Other pages link to these, but neither the navigation nor the search lists them.
-not_in_nav: |
-  /internals/decisions/
-  /reference/format-fields.md
-
-validation:
-  omitted_files: warn
-  absolute_links: warn
-  unrecognized_links: warn
-  anchors: warn
 
 markdown_extensions:
   - pymdownx.highlight
@@ -124,6 +114,7 @@ nav:
           - reference/formats.md
       - Internals:
           - internals/architecture.md
+          - internals/dependencies.md
           - internals/performance.md
           - internals/attacks.md
           - internals/pitfalls.md

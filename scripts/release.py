@@ -149,8 +149,8 @@ def build(work: Path) -> None:
     [package] = dist.glob("*.deb")
     write_sbom(tools, source, package)
     print("Building the documentation", flush=True)
-    run(tools / "mkdocs", "build", "--strict", "--site-dir", work / "site", cwd=source)
-    archive(work / "site", f"concordat-docs-{version}", dist / f"concordat-docs-{version}.tar.gz")
+    run(tools / "zensical", "build", "--strict", cwd=source)
+    archive(source / "site", f"concordat-docs-{version}", dist / f"concordat-docs-{version}.tar.gz")
     if chart := find_chart():
         archive(source / chart, "concordat", dist / f"concordat-{to_semver(version)}.tgz")
 

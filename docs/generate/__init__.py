@@ -1,1 +1,1 @@
-"""Generators for the reference pages, and the MkDocs hook. Run them with `make docs`."""
+"""Generators for the reference pages. Run them with `make docs`."""

@@ -1,12 +1,15 @@
 """Builds the documentation site, and uses its navigation and search in a browser."""
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
+import lxml.html
 import pytest
 from support.paths import PROJECT
 
@@ -17,13 +20,17 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
+SECTIONS = ["Get started", "How-to guides", "Concepts", "Reference"]
+
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("site")
-    command = [sys.executable, "-m", "mkdocs", "build", "--site-dir", str(directory)]
-    subprocess.run(command, cwd=PROJECT, check=True)
-    return directory
+    directory = tmp_path_factory.mktemp("project")  # Zensical writes next to its configuration
+    shutil.copytree(PROJECT / "docs", directory / "docs")
+    shutil.copy(PROJECT / "mkdocs.yml", directory)
+    command = [sys.executable, "-m", "zensical", "build", "--strict"]
+    subprocess.run(command, cwd=directory, check=True)
+    return directory / "site"
 
 
 @pytest.fixture(scope="module")
@@ -39,12 +46,24 @@ def page(browser: "Browser", site: Path) -> Iterator["Page"]:
 
 
 def test_site_has_four_sections(page: "Page") -> None:
-    sections = ["Get started", "How-to guides", "Concepts", "Reference"]
-    expect(page.get_by_label("Tabs").get_by_role("link")).to_have_text(sections)
+    expect(page.get_by_label("Tabs").get_by_role("link")).to_have_text(SECTIONS)
 
 
-def test_search_omits_only_decision_records_and_format_fields(site: Path) -> None:
-    entries = json.loads((site / "search" / "search_index.json").read_bytes())["docs"]
+def test_pages_link_to_existing_files_and_load_nothing_from_elsewhere(site: Path) -> None:
+    """Zensical checks only links to Markdown files."""
+    for path in set(site.rglob("*.html")) - {site / "404.html"}:
+        for element, _, link, _ in lxml.html.fromstring(path.read_bytes()).iterlinks():
+            url = urlsplit(link)
+            if url.scheme or url.netloc:
+                assert element.tag == "a", f"{path} loads {link}"
+            else:
+                target = (path.parent / url.path).resolve()
+                assert target.is_relative_to(site) and target.exists(), f"{path} links to {link}"
+
+
+def test_navigation_and_search_omit_only_decision_records_and_format_fields(site: Path) -> None:
+    entries = json.loads((site / "search.json").read_bytes())["items"]
+    assert {entry["path"][0] for entry in entries} == set(SECTIONS)
     indexed = {site / entry["location"].partition("#")[0] for entry in entries}
     assert set(site.rglob("*.html")) - indexed == {
         *site.glob("internals/decisions/*.html"),
@@ -63,10 +82,11 @@ def test_search_omits_only_decision_records_and_format_fields(site: Path) -> Non
         ("complaint", "Investigate a complaint"),
         ("troubleshooting", "Troubleshooting"),
         ("docker", "Run Concordat with Docker"),
+        ("审计", "从数据集到审计"),
     ],
 )
 def test_search_finds_the_guide_first(page: "Page", query: str, title: str) -> None:
-    search = page.get_by_role("textbox", name="Search")
-    search.fill(query)
-    search.press("End")  # the search runs when a key is released
-    expect(page.locator(".md-search-result__item h1").first).to_have_text(title)
+    page.get_by_role("button", name="Search").first.click()
+    page.get_by_role("combobox", name="Search").fill(query)
+    expect(page.get_by_role("option").first.locator("li").last).to_have_text(title)
+    page.keyboard.press("Escape")

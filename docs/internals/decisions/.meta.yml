@@ -1,0 +1,3 @@
+# Other pages link to the decision records, but the search does not list them.
+search:
+  exclude: true
