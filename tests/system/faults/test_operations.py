@@ -83,13 +83,7 @@ def install_from_source(machine: Machine) -> None:
     origin = machine.root / "srv" / "concordat"
     subprocess.run(["git", "clone", "--quiet", PROJECT, origin], check=True)
     machine.run("git clone --quiet /srv/concordat /opt/concordat")
-    machine.run(page_line("chmod -R go+rX /opt/concordat"))
-    machine.run(page_line("make -C /opt/concordat"), internet=True)
-    machine.run(page_line("ln "))
-    machine.run(page_line("useradd"))
-    machine.run(page_line("install -d"))
-    machine.run(page_line("cp "))
-    machine.run(page_line("systemctl enable concordat"))
+    machine.run(" && ".join(page_section("Install on other systems")), internet=True)
 
 
 def bootstrap(*machines: Machine) -> dict[str, str]:
@@ -151,10 +145,7 @@ def upgrade(by_package: Machine, by_folder: Machine) -> None:
     by_package.run("cd concordat && " + page_line("sudo apt-get install"))
     assert by_package.run("systemctl show --property=MainPID concordat") != started
     by_package.ready()
-    by_folder.run(page_line("git -C"))
-    by_folder.run(page_line("chmod -R go+rX /opt/concordat"))
-    by_folder.run(page_line("make -C /opt/concordat"), internet=True)
-    by_folder.run(page_line("systemctl restart"))
+    by_folder.run(" && ".join(page_section("Install the new version")), internet=True)
     by_folder.ready()
     assert "next" in by_folder.run("git -C /opt/concordat log --oneline -1")
 

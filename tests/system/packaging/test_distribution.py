@@ -91,6 +91,9 @@ def test_nothing_says_to_install_a_distribution_by_name() -> None:
     needs_tool("git")
     name = "concordat[-_](ledger|client)"
     by_name = rf"\b(install|inject|add|uvx|run)( +-\S+)* +[`'\"]?{name}([^-/]|$)|{name}\["
+    # The name without a suffix is somebody else's on PyPI.
+    installer = r"\b((pip3?|pipx|uv tool) (install|run)|uv add|uvx)"
+    by_name += rf"|{installer}( +-\S+)* +[`'\"]?concordat([^-_/]|$)|concordat\["
     command = ["git", "grep", "-niE", by_name, "--", "*.md", "*.py", "*.html", ":!tests"]
     found = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, check=False)
     assert (found.returncode, found.stdout) == (1, ""), found.stderr
