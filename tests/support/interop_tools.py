@@ -33,9 +33,6 @@ TESSERA = _CACHE / "tessera-1.0.4"
 MYSQL = _CACHE / "mysql-9.6.0"
 """Its `bin` has the MySQL server."""
 
-PYTHON_3_12 = _CACHE / "python-3.12" / "bin" / "python"
-"""An interpreter without packages."""
-
 ACTIONLINT = _CACHE / "actionlint-1.7.12" / "bin" / "actionlint"
 
 PYTHONS = {

@@ -4,22 +4,20 @@ import json
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from support.factories import InMemoryConsortium
-from support.interop_tools import PYTHON_3_12
+from support.interop_tools import PYTHONS
 from support.paths import PROJECT
 from support.requirements import needs_file
 from support.write_load import verify
 
-pytestmark = [
-    pytest.mark.interop,
-    pytest.mark.skipif(sys.version_info >= (3, 12), reason="only Python 3.11 has plyvel"),
-]
+pytestmark = pytest.mark.interop
 
-PACKAGES = "cffi|cramjam|google-crc32c|msgspec|plyvel-next|pynacl|structlog|typing-extensions"
+PACKAGES = (
+    "cffi|cramjam|google-crc32c|msgspec|plyvel|plyvel-next|pynacl|structlog|typing-extensions"
+)
 """What `TAKE_OVER` imports. Installing the whole lock file would take too long."""
 
 TAKE_OVER = """
@@ -61,19 +59,17 @@ os._exit(0)  # like a crash: the last records are only in the log
 @pytest.fixture(scope="module")
 def interpreters(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[Path, str]]:
     """Provide the interpreter and the `PYTHONPATH` of each binding."""
-    needs_file(str(PYTHON_3_12))
-    target = tmp_path_factory.mktemp("packages")
     lock = (PROJECT / "docker" / "requirements.lock").read_text(encoding="utf-8")
-    pins = re.findall(rf"^(?:{PACKAGES})==.*\n(?: .*\n)+", lock, re.M)
-    (target / "pins.txt").write_text("".join(pins), encoding="utf-8")
-    pip = (PYTHON_3_12, "-m", "pip", "install", "--quiet")
-    locked = ("--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", target / "pins.txt")
-    subprocess.run([*pip, *locked, "--no-compile", "--target", target], check=True)
-    sources = f"{PROJECT}:{PROJECT / 'tests'}:{PROJECT / 'client'}"
-    return {
-        "plyvel": (Path(sys.executable), sources),
-        "plyvel_next": (PYTHON_3_12, f"{sources}:{target}"),
-    }
+    pins = tmp_path_factory.mktemp("lock") / "pins.txt"
+    pins.write_text("".join(re.findall(rf"^(?:{PACKAGES})==.*\n(?: .*\n)+", lock, re.M)))
+    locked = ("--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", pins)
+    result = {}
+    for binding, python in (("plyvel", PYTHONS["3.11"]), ("plyvel_next", PYTHONS["3.12"])):
+        needs_file(str(python))
+        target = tmp_path_factory.mktemp(binding)
+        subprocess.run([python, "-m", "pip", "install", *locked, "--target", target], check=True)
+        result[binding] = python, f"{PROJECT}:{PROJECT / 'tests'}:{PROJECT / 'client'}:{target}"
+    return result
 
 
 @pytest.mark.parametrize("first", ["plyvel", "plyvel_next"])
