@@ -2,6 +2,7 @@
 
 import gc
 import os
+import ssl
 import sys
 import threading
 import uuid
@@ -167,6 +168,23 @@ def _ignore_slow_disk() -> Generator[None]:
     monitor = partial(FsyncMonitor, clock=lambda: 0.0)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("node.replication.runtime.node.FsyncMonitor", monitor)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _skip_public_authorities() -> Generator[None]:
+    """Load the system's CA certificates only if a test has replaced them by `SSL_CERT_FILE`.
+
+    No test contacts a public server from this process, and each load takes about 25 ms.
+    """
+    inherited, load = os.environ.get("SSL_CERT_FILE"), ssl.SSLContext.load_default_certs
+
+    def load_if_replaced(context: ssl.SSLContext, *purpose: ssl.Purpose) -> None:
+        if os.environ.get("SSL_CERT_FILE") != inherited:
+            load(context, *purpose)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ssl.SSLContext, "load_default_certs", load_if_replaced)
         yield
 
 

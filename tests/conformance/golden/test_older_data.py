@@ -19,7 +19,10 @@ def read_tree(directory: Path) -> dict[Path, bytes | None]:
     return {path: path.read_bytes() if path.is_file() else None for path in directory.rglob("*")}
 
 
-@pytest.fixture(autouse=True, params=["0.2.0", "0.3.0", "0.4.0"])
+@pytest.fixture(
+    autouse=True,
+    params=[*(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2.0", "0.3.0")), "0.4.0"],
+)
 def older_data(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[None]:

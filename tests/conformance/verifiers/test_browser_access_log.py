@@ -36,7 +36,7 @@ from contracts.calendars import DAY_MS
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.row_filters import RowCondition
 from contracts.usage_index_proofs import VerifiableAccessLog
-from ledger.vrf import VrfKey, verify_proof
+from ledger.vrf import VrfKey, get_proven_output
 
 pytestmark = pytest.mark.slow
 
@@ -91,7 +91,7 @@ def test_browser_and_node_accept_same_vrf_proofs(project: Path) -> None:
     texts = [dict(zip(names, (part.hex() for part in each), strict=True)) for each in asked]
     found = run_scripts(project, texts)
     for each, output in zip(asked, found, strict=True):
-        expected = verify_proof(*each)
+        expected = get_proven_output(*each)
         assert output == (None if expected is None else expected.hex())
     assert sum(output is not None for output in found) == 20
 

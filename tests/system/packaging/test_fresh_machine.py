@@ -1,6 +1,7 @@
 """The README's two commands on the Python versions that `.ci/run` leaves out, and the workflow."""
 
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from support.interop_tools import ACTIONLINT, PYTHONS
 from support.node_user import public_directory
 from support.paths import PROJECT
 from support.requirements import needs_file, needs_tool
+from support.runbook_commands import page_section
 
 pytestmark = pytest.mark.interop
 
@@ -38,8 +40,8 @@ def test_demo_and_tests_pass_in_a_clone_of_the_last_commit(version: str) -> None
     needs_file(str(python))
     with public_directory() as clone:
         run("git", "clone", "--quiet", PROJECT, clone)
-        run("make", "demo", f"PYTHON={python}", cwd=clone)
-        run("make", "test", f"PYTHON={python}", cwd=clone)
+        for line in page_section("Try it", guide="README.md"):
+            run(*shlex.split(line, comments=True), f"PYTHON={python}", cwd=clone)
 
 
 def test_workflow_is_valid_and_runs_every_stage() -> None:

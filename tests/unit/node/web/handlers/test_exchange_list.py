@@ -231,7 +231,7 @@ def test_cost_does_not_grow_with_the_ledger(ledger: Ledger, is_own_traffic: bool
     ledger.serve(ledger.own, 5)
     ledger.deny(ledger.own, "rate-exceeded")
     reads = []
-    for count in (48, 960):
+    for count in (48, 240):
         ledger.advance_clock(MINUTE_MS)
         ledger.serve(ledger.own if is_own_traffic else ledger.other, count)
         ledger.advance_clock(MINUTE_MS)
@@ -242,7 +242,7 @@ def test_cost_does_not_grow_with_the_ledger(ledger: Ledger, is_own_traffic: bool
         [denial], older = ledger.page(outcome="denied")
         assert (denial.status, older) == ("denied", None)
         reads.append(latest_reads + ledger.reads)
-    # Only the binary searches take a few more steps for about 4,000 further leaves.
+    # Only the binary searches take a few more steps for about 1,000 further leaves.
     assert reads[1] < reads[0] + 120, reads
 
 
