@@ -117,6 +117,7 @@ def test_verifiers_agree_on_sampled_forged_grants() -> None:
     compare("grant", 20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=pytest.mark.extended if name == "grant" else ()) for name in CASES],

@@ -68,6 +68,7 @@ def test_lookup_is_listed_at_once_and_moves_to_the_proven_entries(tmp_path: Path
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
+@pytest.mark.slow
 def test_first_lookup_of_a_period_is_on_the_default_page(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -154,6 +155,7 @@ def test_work_on_a_deferred_grant_delays_nothing(
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_access_is_listed_once_its_deferral_has_ended(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
@@ -197,6 +199,7 @@ def test_stopped_sibling_is_reported_unless_it_served_only_deferred_grants(tmp_p
     sibling_cluster.run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_portal_drops_what_is_proven_or_contradicts_the_ledger(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,6 +223,7 @@ def test_portal_drops_what_is_proven_or_contradicts_the_ledger(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
+@pytest.mark.slow
 def test_reloaded_page_has_the_lookup_apart_from_what_is_proven(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ async def create_backlog(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> asyncio
     return sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("interval_s", "expected"), [(36_000, [2, 2, 2, 2]), (0.01, [8])], ids=["in-time", "overdue"]
 )

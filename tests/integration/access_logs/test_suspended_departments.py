@@ -24,6 +24,8 @@ from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import check_action
 from node.web.http.availability import check_in_service
 
+pytestmark = pytest.mark.slow
+
 OTHERS = ("tax-office", "trade")
 
 

@@ -102,6 +102,7 @@ def get_constant(node: ast.expr) -> object:
     return node.value if isinstance(node, ast.Constant) else None
 
 
+@pytest.mark.slow
 def test_every_check_that_can_warn_has_a_remedy() -> None:
     calls = list(iter_calls(list((PROJECT / "node").rglob("*.py")), "HealthCheck"))
     without_remedy = [
@@ -194,6 +195,7 @@ def test_holder_of_an_expiring_token_is_warned(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("days", "finding"), [(3, "expires on"), (-1, "has expired")])
 def test_node_watches_the_certificate_of_its_reverse_proxy(
     tmp_path: Path, days: int, finding: str
@@ -227,6 +229,7 @@ def test_passing_problem_is_not_announced_and_a_lasting_one_is_logged_daily(
     assert [entry["check"] for entry in log] == ["tokens", "tokens"]
 
 
+@pytest.mark.slow
 def test_hosted_department_sees_its_own_warnings_and_none_of_its_hosts(tmp_path: Path) -> None:
     async def scenario(pair: node_pair.Pair) -> None:
         host, now_ms = pair.provider, pair.provider.node.clock.now_ms()

@@ -181,6 +181,7 @@ async def write_record(
     assert isinstance(outcome, Accepted), outcome
 
 
+@pytest.mark.slow
 def test_one_node_per_department_sends_email_until_failover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

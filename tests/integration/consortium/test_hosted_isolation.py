@@ -161,6 +161,7 @@ def build_inputs(operation: dict[str, Any], pair: Pair) -> dict[str, Any]:
     return options
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_consumer_hosted", [True, False])
 def test_application_gets_only_the_events_of_its_own_department(
     tmp_path: Path, is_consumer_hosted: bool

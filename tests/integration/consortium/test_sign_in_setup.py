@@ -18,6 +18,8 @@ from support.json_api import JsonApi
 from cli.main import main
 from node.admin.doctor import run_checks
 
+pytestmark = pytest.mark.slow
+
 SCOPE = "openid national_id"
 NUMBER = "60001019906"
 

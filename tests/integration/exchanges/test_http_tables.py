@@ -86,6 +86,7 @@ RESULTS["subject_kinds"] = {"code": "local"}
 ACTIVE = [{"field": "active", "operator": "=", "values": ["true"]}]
 
 
+@pytest.mark.slow
 def test_guess_under_another_spelling_reveals_nothing(api: JsonApi, run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         await city.publish(RESULTS)
@@ -100,6 +101,7 @@ def test_guess_under_another_spelling_reveals_nothing(api: JsonApi, run_with: Ru
     run_with(SQLITE_SOURCE, scenario)
 
 
+@pytest.mark.slow
 def test_booleans_and_times_are_found_in_any_spelling(api: JsonApi, run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         await city.publish(RESULTS | {"change_field": "changed"})
@@ -112,6 +114,7 @@ def test_booleans_and_times_are_found_in_any_spelling(api: JsonApi, run_with: Ru
     run_with(SQLITE_SOURCE, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reports_error", [True, False])
 def test_deleted_register_is_not_nobody(
     api: JsonApi, run_with: Runner, monkeypatch: pytest.MonkeyPatch, reports_error: bool
@@ -133,6 +136,7 @@ def test_deleted_register_is_not_nobody(
     run_with(recipe + 'error = "$.error"\nspelling = "#########"', scenario)
 
 
+@pytest.mark.slow
 def test_failed_probe_raises_an_alarm_and_leaves_no_receipt(
     api: JsonApi, run_with: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +173,7 @@ def test_recipe_serves_lists_and_leaves_out_protected_persons(run_with: Runner) 
     run_with(RECIPE, scenario)
 
 
+@pytest.mark.slow
 def test_recipe_gives_children_entries(run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         offer = json.loads(CHILDREN)
@@ -188,6 +193,7 @@ def test_recipe_gives_children_entries(run_with: Runner) -> None:
     run_with(RECIPE, scenario)
 
 
+@pytest.mark.slow
 def test_recipe_searches_by_address_without_an_alarm(run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         assert await city.publish(OCCUPANTS) == []

@@ -3,6 +3,7 @@
 from pathlib import Path
 from uuid import uuid4
 
+import pytest
 from lxml import html
 from support import event_loop
 from support.console_client import console_session
@@ -31,6 +32,7 @@ async def read_step(department: DepartmentContext, role: Role) -> tuple[str, lis
         return page.xpath("string(//*[@id='next-step']//h3)"), links
 
 
+@pytest.mark.slow
 def test_founder_connects_a_source_and_then_admits_a_department(tmp_path: Path) -> None:
     async def main() -> None:
         async with single_node(tmp_path) as founder:

@@ -262,6 +262,7 @@ def test_damage_to_any_database_has_the_same_verdict_everywhere(folder: Path) ->
         intact.rename(current.parent)
 
 
+@pytest.mark.slow
 def test_port_in_use_is_refused_everywhere(folder: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         configure(folder, "http", listen=f"127.0.0.1:{other.getsockname()[1]}")
@@ -269,6 +270,7 @@ def test_port_in_use_is_refused_everywhere(folder: Path) -> None:
     assert all("already in use" in verdict for verdict in verdicts.values()), verdicts
 
 
+@pytest.mark.slow
 def test_what_a_crash_leaves_behind_is_accepted_everywhere(folder: Path) -> None:
     with max((folder / "data").glob("*.log")).open("ab") as log:
         log.write(b"torn\x01\x00\x01write")

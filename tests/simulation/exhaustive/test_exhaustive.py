@@ -10,6 +10,8 @@ from simulation.exhaustive.states import PROPOSE, TIMEOUT, Facts, States, bits
 from simulation.replicas.bugs import seeded_by_name
 from simulation.scenarios import words
 
+pytestmark = pytest.mark.slow
+
 STATES_MAX = 60_000
 """A seeded bug must be found within this many states."""
 
@@ -58,7 +60,6 @@ def test_invariants_hold_within_large_bounds(name: str) -> None:
     explore(name, LARGE[name])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("bug", "name"), BUGS.items(), ids=BUGS)
 def test_seeded_bug_violates_invariant(bug: str, name: str) -> None:
     with seeded_by_name(bug), pytest.raises(InvariantViolation) as found:

@@ -43,6 +43,7 @@ def test_node_behind_compacted_log_catches_up_and_votes_again() -> None:
     check_acknowledged(world, {away: world.disks[away]})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))]
 )

@@ -80,6 +80,7 @@ def test_twins_certify_fork_only_if_genesis_tolerates_no_byzantine_voter(
     assert world.counts["certified-fork"] == (0 if byzantine_voters else 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [28, 51, 58])
 def test_tolerated_number_of_byzantine_voters_cannot_certify_fork(
     seed: int, monkeypatch: pytest.MonkeyPatch

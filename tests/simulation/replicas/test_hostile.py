@@ -24,6 +24,8 @@ from simulation.replicas.runs import run_seed
 from simulation.replicas.seeds import run_range
 from simulation.replicas.world import Options, World
 
+pytestmark = pytest.mark.slow
+
 BATCH_SIZE = 2
 STEPS = 1_000
 
@@ -35,7 +37,6 @@ EXCLUDED_TYPES = (type, ModuleType, FunctionType, Disk, World)
 
 
 @pytest.mark.parametrize("first", range(0, 6, BATCH_SIZE))
-@pytest.mark.slow
 def test_cluster_progresses_despite_hostile_member(first: int) -> None:
     """In half of the runs the member is a voter and is disconnected at the end."""
     assert run_range(range(first, first + BATCH_SIZE), mode="hostile", steps=STEPS).failures == []

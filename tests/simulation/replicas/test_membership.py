@@ -45,6 +45,8 @@ from simulation.replicas.options import TICK_MS
 from simulation.replicas.runs import run_seed
 from simulation.replicas.world import CLOCK_MS, Disk, Options, World, fast_sign
 
+pytestmark = pytest.mark.slow
+
 
 def knows(world: World, node: bytes, other: bytes) -> bool:
     """Return True if `node` lists `other` as a member."""

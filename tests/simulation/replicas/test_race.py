@@ -42,6 +42,7 @@ def test_no_data_is_released_after_revocation_with_random_seeds(seed: int) -> No
     check_races(range(seed, seed + 100))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missed", "message"),
     [

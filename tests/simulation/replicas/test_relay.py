@@ -12,6 +12,8 @@ from simulation.replicas.clients import SHORT_LIVED_EVERY, build_record, dataset
 from simulation.replicas.clusters import leader, settled
 from simulation.replicas.world import Options, World
 
+pytestmark = pytest.mark.slow
+
 
 class CutLink:
     """Five voters and a learner. The origin has lost its link to the leader."""

@@ -115,6 +115,7 @@ def test_node_is_promoted_only_once_it_runs(leaving_count: int) -> None:
     until(world, lambda: world.voter_tracker.has_reached_target)
 
 
+@pytest.mark.slow
 def test_responsive_node_is_not_promoted_while_it_is_behind() -> None:
     world = start_cluster(2)
     founders = world.nodes

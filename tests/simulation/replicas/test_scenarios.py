@@ -67,6 +67,7 @@ def test_record_submitted_to_three_nodes_is_appended_once() -> None:
     assert len(world.invariants.record_positions) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
 )

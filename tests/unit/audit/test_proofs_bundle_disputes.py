@@ -128,6 +128,7 @@ def change_field(name: str, ledger: BundleLedger) -> bytes:
 PROVEN, UNPROVEN, INVALID = "proven", "unproven", "invalid"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dispute", "expected", "words"),
     [

@@ -152,6 +152,7 @@ def test_every_command_that_may_verify_is_tried() -> None:
     assert names - NOT_VERIFIERS == VERIFIERS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "arguments"), [(name, each) for name in VERIFIERS for each in VERIFIERS[name]]
 )

@@ -27,6 +27,8 @@ from node.gateway.drafting.file_settings import create_source, suggest_settings
 from node.gateway.drafting.questions import DeclarationRequired
 from node.gateway.sources.base import Source
 
+pytestmark = pytest.mark.slow
+
 ORDINARY_ROWS = 2_100
 """More than any sample, and than one vector of DuckDB."""
 
@@ -64,7 +66,6 @@ def get_choices(folder: Path, text: str, **given: Any) -> list[dict[str, Any]]:
     return list(stop.value.choices.values())
 
 
-@pytest.mark.slow
 @given(
     rows=tables(TEXTS, TEXTS),
     encoding=st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "gb18030"]),

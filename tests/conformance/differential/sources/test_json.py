@@ -76,6 +76,7 @@ def test_geojson_has_id_properties_and_geometry() -> None:
         check_values(source, fields, [("01", point, '["王",1]'), ("02", None, None)])
 
 
+@pytest.mark.slow
 def test_key_that_first_appears_after_thousands_of_lines() -> None:
     rows = [*({"id": str(number)} for number in range(10_001)), {"id": "x", "v": "007"}]
     with open_json("\n".join(map(json.dumps, rows)).encode()) as source:

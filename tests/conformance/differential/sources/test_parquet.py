@@ -25,6 +25,8 @@ from support.source_values import (
 from contracts.catalogue import SourceField
 from node.gateway.sources.files import FileSource
 
+pytestmark = pytest.mark.slow
+
 NANOSECOND_RANGE = st.builds(
     datetime.combine, st.dates(date(1678, 1, 1), date(2261, 1, 1)), st.times()
 )

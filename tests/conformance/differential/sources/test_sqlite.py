@@ -54,6 +54,7 @@ def end_large_table_with(ordinary: object, last: object) -> list[Row]:
     return [(f"{number}{padding}", ordinary) for number in range(2_100)] + [("last", last)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le"])
 def test_text_keeps_its_spelling_and_is_found_under_any_collation(encoding: str) -> None:
     columns = "a TEXT, b CHAR(3) COLLATE NOCASE, c CLOB COLLATE RTRIM, d"

@@ -25,6 +25,8 @@ from support.source_values import (
 )
 from support.workbooks import ERROR, KINDS, Formatted, Formula, OdsCell, SheetContent, open_workbook
 
+pytestmark = pytest.mark.slow
+
 each_kind = pytest.mark.parametrize("kind", KINDS)
 
 NAMES = ("id", "v")

@@ -252,6 +252,7 @@ def test_heatmap_counts_exchanges_between_departments(
     assert {count: _format_count(count) for count in counts} == counts
 
 
+@pytest.mark.slow
 def test_graph_commands_read_mirror(network: SampleLedger, tmp_path: Path) -> None:
     of = ["--mirror", str(mirror_branch(network.branch, tmp_path))]
     run = CliRunner().invoke

@@ -38,6 +38,7 @@ def reported(found: Recount) -> list[tuple[str, bytes]]:
     return [(fault.code, fault.exchange_id) for fault in found.violations]
 
 
+@pytest.mark.slow
 def test_distinct_subjects_are_counted_once_across_exchanges() -> None:
     provider = Provider(subjects_max=5)
     for value in range(20):

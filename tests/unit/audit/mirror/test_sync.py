@@ -158,6 +158,7 @@ def test_nonce_of_an_earlier_sync_cannot_be_reused(branch: Branch, path: Path) -
     assert findings[0].code == "record-refused" and "replayed" in findings[0].detail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name"),
     [(LevelDbScratchStore, "write"), (sync_module, "replace_file"), (Database, "insert")],

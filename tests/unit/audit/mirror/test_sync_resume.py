@@ -107,6 +107,7 @@ def assert_equals_uninterrupted(path: Path, branch: Branch) -> None:
     assert read_content(path) == read_content(expected)
 
 
+@pytest.mark.slow
 def test_killed_first_sync_resumes(branch: Branch, tmp_path: Path) -> None:
     path = tmp_path / "mirror"
     stderr = kill_sync(branch, path, "audit.sources.spill_store:LevelDbScratchStore", "write")
@@ -137,6 +138,7 @@ def test_killed_table_update_resumes(
     assert_equals_uninterrupted(path, branch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exchanges", [range(20, 30), range(2)], ids=["different", "shorter"])
 def test_unfinished_work_does_not_accuse_another_source(
     branch: Branch, tmp_path: Path, exchanges: range
@@ -187,6 +189,7 @@ def test_attachment_withheld_before_the_interruption_stays_missing(
     assert status is not None and status.missing_attachments == 1
 
 
+@pytest.mark.slow
 def test_damaged_unfinished_work_is_discarded(branch: Branch, tmp_path: Path) -> None:
     path = tmp_path / "mirror"
     interrupt_sync(branch, path)

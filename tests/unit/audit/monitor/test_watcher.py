@@ -107,6 +107,7 @@ def grow(branch: Branch, name: str, blocks: int, signers: tuple[str, ...] = HONE
 TRUNK = grow(Branch(CITY), "trunk", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("blocks", "is_followed"), [(1, False), (1, True), (3, True), (5, False)], ids=str
 )

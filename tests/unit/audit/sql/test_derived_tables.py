@@ -65,6 +65,7 @@ def get_parameters(mirror: Mirror, name: str, from_ms: int, to_ms: int) -> dict[
     return {key: value for key, value in values.items() if f"${key}" in NAMED_QUERIES[name].sql}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["totals", "readers", "exchanges"])
 def test_outcomes_outside_the_period_count(mirror: Mirror, name: str) -> None:
     sql, query = NAMED_QUERIES[name].sql, mirror.database.query

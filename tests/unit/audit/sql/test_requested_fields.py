@@ -56,6 +56,7 @@ def auditor(tmp_path: Path) -> Auditor:
     return Auditor(tmp_path)
 
 
+@pytest.mark.slow
 def test_granted_field_is_not_reported_as_requested(auditor: Auditor) -> None:
     assert auditor.count_name() == (3, None, 3, "no openings")
     unknown = auditor.query("over-broad")

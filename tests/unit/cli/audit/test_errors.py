@@ -270,6 +270,7 @@ def test_unreadable_directory_is_reported(case: Case, tmp_path: Path) -> None:
     assert_error(done, "Permission denied", "Check the path")
 
 
+@pytest.mark.slow
 def test_full_disk_is_reported_and_leaves_no_partial_file(case: Case, tmp_path: Path) -> None:
     proof = tmp_path / "proof.json"
     making = [sys.executable, "-c", FULL_DISK, *("audit", "prove", "voters", case.data)]
@@ -396,6 +397,7 @@ main(sys.argv[1:])
 """Script that interrupts `concordat` while a query runs."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "code", "says"), [(signal.SIGINT, 130, "Aborted!"), (signal.SIGTERM, 143, "")]
 )

@@ -118,6 +118,7 @@ def test_workbook_has_the_rows_that_the_page_omits(
     assert isinstance(first, datetime) and first.date() == to_datetime(START_MS).date()
 
 
+@pytest.mark.slow
 def test_two_mirrors_give_identical_files(mirror: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
     shutil.copytree(mirror, other, ignore=shutil.ignore_patterns("findings.*"))

@@ -332,6 +332,7 @@ def symlink_member(name: str) -> tuple[tarfile.TarInfo, bytes]:
     return member, b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("member", "content"),
     [
@@ -644,6 +645,7 @@ backup.create_backup(*map(Path, sys.argv[1:]))
 """
 
 
+@pytest.mark.slow
 def test_next_backup_removes_leftovers_of_killed_backup(node_dir: Path) -> None:
     """The vault snapshot hard-links its tables, which would keep their disk space allocated."""
     file = node_dir.parent / "housing.backup"

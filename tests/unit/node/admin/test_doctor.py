@@ -200,6 +200,7 @@ def test_hosted_department_is_not_advised_to_start_node(node_dir: Path) -> None:
         run(build_command("concordat-node", "run", "--config", str(hosted_dir / "node.toml")))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "said"),
     [

@@ -195,6 +195,7 @@ UNUSABLE_COPIES: dict[str, Callable[[], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", UNUSABLE_COPIES)
 def test_restore_replays_instead_of_using_a_bad_copy(reason: str) -> None:
     UNUSABLE_COPIES[reason]()
@@ -263,6 +264,7 @@ commands.main()
 """
 
 
+@pytest.mark.slow
 def test_hanging_or_killed_copy_harms_neither_backups_nor_the_previous_copy() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PAUSED_COPY_SCRIPT, *map(str, REFRESH)]
@@ -280,6 +282,7 @@ def test_hanging_or_killed_copy_harms_neither_backups_nor_the_previous_copy() ->
     assert not [*OLD.glob("data/backup/*"), *OLD.glob("spool/ledger-copy/*")]
 
 
+@pytest.mark.slow
 def test_doctor_reports_a_copy_that_is_killed_every_time() -> None:
     script = PAUSED_COPY_SCRIPT.replace("SIGSTOP", "SIGKILL")
     for _ in range(2):

@@ -108,6 +108,7 @@ def test_version_check_warns_if_node_was_not_restarted_after_upgrade(
     assert found.text == f"version {runtime_checks.VERSION} is running, but 99.0 is installed"
 
 
+@pytest.mark.slow
 def test_first_request_does_not_build_the_routes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -78,6 +78,7 @@ def test_unreadable_column_is_omitted_with_reason(tmp_path: Path) -> None:
     assert len(found.left_out) == 2 and all(asked in each for each in found.left_out)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("header", "configured", "delivered", "left_out"),
     [

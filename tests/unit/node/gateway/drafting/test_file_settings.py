@@ -31,6 +31,7 @@ def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, An
     return settings, draft.offer["fields"], list(read.rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "encoding", "rows"),
     [
@@ -80,6 +81,7 @@ def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path
     assert rows == [("甲市", 120, "30.5"), ("乙市", None, "70")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "first_choice", "second_choice"),
     [
@@ -125,6 +127,7 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
     assert read == [("80331", "1.234"), ("10115", None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "header_lines", "first"),
     [

@@ -17,6 +17,7 @@ def suggest(path: Path, content: str, **given: Any) -> dict[str, Any]:
     return suggest_settings({"dataset": "d", "path": path.name, **given}, path.parent).settings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "rows"),
     [

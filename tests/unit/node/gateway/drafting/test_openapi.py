@@ -128,6 +128,7 @@ def test_xml_is_searched_at_exact_paths(xml: str) -> None:
     assert not any("//" in each.expression for each in locators)
 
 
+@pytest.mark.slow
 def test_hundreds_of_operations_share_recursive_schemas() -> None:
     schemas = {
         f"T{n}": obj(**{f"m{k}": ref(f"T{(n * 7 + k) % 400}") for k in range(30)}, ssn="string")

@@ -14,6 +14,7 @@ from node.gateway.drafting.review import (
 from node.gateway.drafting.services import propose_service
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "padding"), [(OPERATIONS_MAX + 1, 0), (600, 400)])
 def test_api_that_is_too_large_is_refused_until_operations_are_omitted(
     count: int, padding: int

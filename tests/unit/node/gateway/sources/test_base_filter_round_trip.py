@@ -47,6 +47,8 @@ from node.gateway.sources.files import FileSource
 from node.gateway.sources.http import HttpDeclaration, HttpSource
 from node.gateway.sources.sql import SqlSource
 
+pytestmark = pytest.mark.slow
+
 TYPES = ("text", "integer", "decimal", "boolean", "date", "timestamp")
 OPERATORS: tuple[Operator, ...] = ("=", "in", "<=", ">=", "<", ">")
 PIVOTS: dict[str, Any] = {
@@ -416,7 +418,6 @@ def create_table(url: str, table: dict[str, list[Any]], *before: str) -> None:
     engine.dispose()
 
 
-@pytest.mark.slow
 @DEPTHS
 def test_postgresql(in_depth: bool) -> None:
     before = (
@@ -430,7 +431,6 @@ def test_postgresql(in_depth: bool) -> None:
         assert_round_trip(SqlSource("PostgreSQL", url=url, table="t"), in_depth=in_depth)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["LATIN1", "WIN1257", "SQL_ASCII"])
 def test_postgresql_with_other_encoding_and_locale_settings(encoding: str) -> None:
     local = ("datestyle = 'German, DMY'", "timezone = 'Europe/Tallinn'", "extra_float_digits = 0")
@@ -443,7 +443,6 @@ def test_postgresql_with_other_encoding_and_locale_settings(encoding: str) -> No
         assert_round_trip(SqlSource(encoding, url=url, table="t"), in_depth=False)
 
 
-@pytest.mark.slow
 @DEPTHS
 def test_mariadb(in_depth: bool) -> None:
     with mariadb() as url:
@@ -767,7 +766,6 @@ def test_http_with_identical_pages() -> None:
         source.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("server", [postgres, mariadb])
 def test_control_characters_and_new_code_points_are_found_unchanged(server: Any) -> None:
     values = ["a", "a\r\nb", "a\nb", "\x1b[0m", "a\u0308", "张\U0002ebf0"]

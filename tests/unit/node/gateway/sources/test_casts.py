@@ -142,6 +142,7 @@ def cast_cells(
             yield value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("notations", NOTATIONS)
 @pytest.mark.parametrize("field", FIELDS, ids=operator.attrgetter("type"))
 def test_strings_are_read_as_lookups_read_them(
@@ -206,6 +207,7 @@ def test_times_are_read_as_lookups_read_their_text(
     assert list(cast_cells(database, Notations(), field, cells, kind)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "operands"),
     [

@@ -217,6 +217,7 @@ WIDE = (
 """A compressed Parquet file with a 39-digit decimal, which DuckDB cannot write."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cell", ["1.23457E+11", "1,23457E+11", "1E+12", "1.23456789012346E+17"])
 @pytest.mark.parametrize("field", [NUMBER, TEXT])
 def test_number_rounded_by_spreadsheet_fails_every_query(
@@ -414,6 +415,7 @@ def test_parquet_timestamp_matches_iso_string(tmp_path: Path) -> None:
     assert read(source, MOMENT, query) == ["2026-01-02T03:04:05"]
 
 
+@pytest.mark.slow
 @given(
     ages=st.lists(st.integers(-50, 50), max_size=12),
     operator=st.sampled_from(["=", "<", "<=", ">", ">="]),
@@ -435,6 +437,7 @@ def test_parquet_filter_agrees_with_reference_filter(
     assert read(source, NUMBER, {"where": {"age": {operator: wanted}}}) == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 @pytest.mark.parametrize(
     "preamble", ['"Report" of May\n', '"May,\r\nJune"\r\n', "\n", 'as of "May\n', '\ufeffa,"b\r']
@@ -463,6 +466,7 @@ def test_large_strings_are_read_with_bounded_memory(tmp_path: Path) -> None:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
 @pytest.mark.parametrize("rows", [5, 2_000, 30_000])
 def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, encoding: str) -> None:
@@ -596,6 +600,7 @@ def test_copy_is_in_memory_and_is_freed_with_its_last_source(tmp_path: Path) -> 
     assert not copy.exists()
 
 
+@pytest.mark.slow
 def test_rows_of_a_large_file_stay_in_order(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "age\n" + "".join(f"{n}\n" for n in range(150_000)))
     ages = list(range(0, 150_000, 5_000))

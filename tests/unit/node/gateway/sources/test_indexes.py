@@ -180,6 +180,7 @@ def check_advice(register: Register, source: SqlSource, field: SourceField, valu
     assert source.suggest_index(field) is None
 
 
+@pytest.mark.slow
 @on_all
 @pytest.mark.parametrize("field", [LOCAL, RESIDENT], ids=["local", "resident"])
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ def test_notation_applies_only_to_strings(tmp_path: Path) -> None:
     assert read(tmp_path, content, {"a": "decimal"}, decimal_sign=",") == (("1.234",), ("1234",))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["姓名", "a/b~0", "it's", "$.a", "*", "0", 'a"b', "A"])
 def test_any_key_can_be_mapped_to_a_field(tmp_path: Path, key: str) -> None:
     content = json.dumps([{"a": "other", key: "x"}])

@@ -100,6 +100,7 @@ def read(source: Source, field: SourceField, query: Query) -> list[Any]:
     return [value for (value,) in found.rows if value is not None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "declared"), [(name, each) for name, case in CASES.items() for each in case.types]
 )

@@ -497,6 +497,7 @@ def test_rotated_password_is_used_for_next_connection(
     assert used == ([b"new", b"newer"] if kind == "mysql" else ["new", "newer"])
 
 
+@pytest.mark.slow
 def test_silent_address_is_tried_last(postgres: str, monkeypatch: pytest.MonkeyPatch) -> None:
     tried, real_connect = [], postgresql.TimeoutConnection.connect
 

@@ -185,6 +185,7 @@ def assert_matches(source: Source, field: SourceField, operand: object, ids: lis
     assert sorted(map(int, exported.split()[1:])) == ids
 
 
+@pytest.mark.slow
 @NULL_CASES
 def test_null_and_placeholders_match_in_a_database(
     database: Database, kind: str, declared: str, value: Any, other: str, placeholder: str
@@ -203,6 +204,7 @@ def test_null_and_placeholders_match_in_a_database(
             assert_matches(source, field, {"in": [value, None]}, [1, 2, 3])
 
 
+@pytest.mark.slow
 @NULL_CASES
 def test_null_and_placeholders_match_in_a_file(
     tmp_path: Path, kind: str, declared: str, value: Any, other: str, placeholder: str

@@ -121,6 +121,7 @@ BOMBS: dict[str, tuple[Callable[[], Parts], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BOMBS)
 def test_small_file_is_refused_before_it_takes_much_memory(tmp_path: Path, name: str) -> None:
     build, reason = BOMBS[name]

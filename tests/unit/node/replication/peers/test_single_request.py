@@ -47,6 +47,7 @@ async def test_wrong_ledger_or_unreachable_address_is_unavailable() -> None:
             await client.network.call_address("x" * 80 + ".example:1", "echo", b"", timeout_s=10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk_bytes", [PROGRESS_CHUNK_BYTES, 1])
 @async_test
 async def test_timeout_is_extended_by_progress_but_not_by_a_trickle(chunk_bytes: int) -> None:

@@ -75,6 +75,7 @@ def ledger(tmp_path: Path) -> Iterator[Ledger]:
         yield ledger
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", ["complete", "lagging", "not built", "disabled"])
 def test_pages_cover_every_record_once_whichever_bound_ends_them(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch, index: str

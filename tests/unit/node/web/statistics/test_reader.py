@@ -116,6 +116,7 @@ def history(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     return History(tmp_path_factory.mktemp("usage") / "db", events, request.param * MINUTE_MS)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=100)
 @given(data=st.data())
 def test_totals_and_series_equal_the_raw_counts(history: History, data: st.DataObject) -> None:

@@ -128,6 +128,7 @@ def count_kinds(outcomes: list[Outcome]) -> Counter[str]:
     return Counter(outcome.kind for outcome in outcomes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1])
 @pytest.mark.parametrize(
     ("concurrency_max", "workers", "latency_s", "overload"),
@@ -163,6 +164,7 @@ def test_source_that_would_time_out_gets_a_lower_limit() -> None:
     simulate(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1])
 @pytest.mark.parametrize(
     ("concurrency_max", "rate", "latency_s", "remaining_s"),

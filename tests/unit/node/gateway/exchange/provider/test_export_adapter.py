@@ -32,6 +32,7 @@ def write_file(path: Path, second_value: str | None) -> None:
             sheet.write_column("B1", ["changed", "2024-01-31", None, second_value])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["csv", "json", "parquet", "xlsx"])
 @pytest.mark.parametrize("value", [None, " \u3000", "1900-01-01", "2023-01-01"])
 def test_file_warns_only_of_nulls_within_the_row_filter(

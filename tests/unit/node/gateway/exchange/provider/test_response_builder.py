@@ -252,6 +252,7 @@ FAILURES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("error", "code"), FAILURES)
 @pytest.mark.parametrize("mode", QUERIES)
 @pytest.mark.parametrize("rows", [0, 1])

@@ -192,6 +192,7 @@ def test_form_preserves_input_and_co_approvers(
     event_loop.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "reason", "remedy"),
     [
@@ -225,6 +226,7 @@ def test_source_is_checked_before_anything_is_written(
     event_loop.run(scenario())
 
 
+@pytest.mark.slow
 def test_register_with_its_own_key_needs_an_answer_for_each_number(tmp_path: Path) -> None:
     folder = bootstrap_single_node(tmp_path)
     (folder / "cars.csv").write_text("plate,owner\n17,SYN-1\n")

@@ -20,6 +20,7 @@ from node.web.statistics.updater import DATABASE_FILE
 from node.web.tokens import TokenStore
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counts", [True, False])
 def test_api_and_console_report_statistics_not_ready(tmp_path: Path, counts: bool) -> None:
     folder = bootstrap_single_node(tmp_path)
