@@ -267,7 +267,7 @@ class Decoder(Generic[Value]):
         "_cache",
         "_decoder",
         "_encode",
-        "_validate_strings",
+        "_find_string_error",
         "_version_fields",
         "_what",
     )
@@ -283,7 +283,7 @@ class Decoder(Generic[Value]):
         self._encode = encode if is_extended else _ENCODER.encode
         if isinstance(info, inspect.StructType) and not is_extended:
             _STABLE_TYPES.add(info.cls)  # so `encode` need not inspect it again
-        self._validate_strings = _build_validator(info)
+        self._find_string_error = _build_validator(info)
         self._version_fields = _version_fields(info)
         self._cache: GenerationalCache[bytes, Value] | None = (
             GenerationalCache(cache_bytes, size_of=len) if cache_bytes else None
@@ -319,7 +319,7 @@ class Decoder(Generic[Value]):
             raise Malformed(self._what, str(error)) from None
         if self._encode(value) != data:
             raise Malformed(self._what, "not canonically encoded")
-        error_message = None if self._validate_strings is None else self._validate_strings(value)
+        error_message = None if self._find_string_error is None else self._find_string_error(value)
         if error_message is not None:
             raise InvalidText(self._what, error_message.removeprefix("."))
         return value

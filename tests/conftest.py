@@ -172,7 +172,7 @@ def _ignore_slow_disk() -> Generator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _skip_public_authorities() -> Generator[None]:
+def _skip_system_ca_certificates() -> Generator[None]:
     """Load the system's CA certificates only if a test has replaced them by `SSL_CERT_FILE`.
 
     No test contacts a public server from this process, and each load takes about 25 ms.

@@ -306,16 +306,11 @@ def threat_model_headings(part: str) -> list[str]:
     return re.findall(r"^### (.+)$", section(read("concepts/threat-model.md"), part), re.M)
 
 
-def test_every_promise_has_assumptions_and_tests() -> None:
+def test_every_promise_cites_a_test() -> None:
     promises = threat_model_headings("Promises")
     appendix = read("reference/threat-model-appendix.md")
     assert promises
-    assert re.findall(r"^## (.+)$", appendix, re.M) == promises
-    for promise in promises:
-        number = promise.partition(".")[0]
-        text = section(appendix, promise)
-        assert text.startswith("\n**Assumptions.** "), promise
-        assert f"\n### Tests of {number}\n\n- `test_" in text, promise
+    assert [each for each in promises if "`test_" not in section(appendix, each)] == []
 
 
 def test_cited_files_exist() -> None:

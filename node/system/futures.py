@@ -21,7 +21,7 @@ def shield(future: asyncio.Future[Result]) -> asyncio.Future[Result]:
         if future.cancelled():
             waiter.cancel()
             return
-        error = future.exception()
+        error = future.exception()  # marks it as retrieved, even if the waiter has just left
         if waiter.cancelled():
             return
         if error is None:

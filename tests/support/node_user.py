@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeVar, cast
 import click
 from click.testing import CliRunner
 
-from support.requirements import needs_public_installation
+from support.requirements import needs_world_readable_checkout
 
 NODE_USER = 65534
 
@@ -70,7 +70,7 @@ def public_directory() -> Iterator[Path]:
 
 
 def give_to_node_user(directory: Path) -> None:
-    needs_public_installation()
+    needs_world_readable_checkout()
     for path in (directory, *directory.rglob("*")):
         os.chown(path, NODE_USER, NODE_USER)
 

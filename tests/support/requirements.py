@@ -30,7 +30,7 @@ def needs_root() -> None:
         skip_or_fail("requires root for mounts, namespaces, devices or file ownership")
 
 
-def needs_public_installation() -> None:
+def needs_world_readable_checkout() -> None:
     """Require that other users can read this checkout and Python, as a node's user must."""
     for file in (__file__, os.__file__):
         for folder in Path(file).resolve().parents:
