@@ -4,8 +4,10 @@ Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 """
 
 import contextlib
+import ctypes
 import errno
 import os
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -187,3 +189,21 @@ def make_private_directory(path: Path) -> None:
         pass  # another user owns it and has granted the node access
     except OSError as error:
         raise unavailable(error, path) from None
+
+
+def create_memory_file(name: str) -> int | None:
+    """Return the descriptor of a new file that no disk stores, or None outside Linux.
+
+    Raises:
+        OSError: The process has too many open files, or too little memory.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    if sys.platform != "linux":
+        return None
+    # Portable builds of Python, such as conda-forge's, lack the function although libc has it.
+    close_on_exec = 1
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), close_on_exec)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

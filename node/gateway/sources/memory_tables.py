@@ -12,6 +12,7 @@ import msgspec
 
 from node.gateway.sources.copy_runner import CopyRunner
 from node.gateway.sources.file_tables import FileHandle, FileTable, InvalidFile
+from node.system.files import create_memory_file
 
 TABLE_BYTES_MAX = 1024 * 1024 * 1024
 """Maximum size of a table after compression."""
@@ -103,7 +104,7 @@ def store_table(
 
 
 def _create_anonymous_file() -> int:
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create("concordat-source")
+    if (descriptor := create_memory_file("concordat-source")) is not None:
+        return descriptor
     with tempfile.TemporaryFile() as file:  # macOS: on disk, but deleted before it is written
         return os.dup(file.fileno())

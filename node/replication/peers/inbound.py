@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
@@ -51,6 +52,9 @@ TRANSFER_DIVISOR = 2
 
 UNSENT_BYTES_MAX = 64 * 1024
 """Limit on a response's unsent bytes in the kernel, which would hide a slow link's progress."""
+
+_TCP_NOTSENT_LOWAT = 0x201 if sys.platform == "darwin" else 25
+"""The socket option's number. Portable builds of Python, such as conda-forge's, lack the name."""
 
 _Kind = Literal["handshake", "messages", "rpc", "transfer"]
 
@@ -257,9 +261,9 @@ class InboundServer:
         handlers: Mapping[str, RpcHandler],
         in_flight_max: int,
     ) -> None:
-        if not writer.is_closing() and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        if not writer.is_closing():
             sock = writer.get_extra_info("socket")
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         await RpcServer(
             sender,
             reader,

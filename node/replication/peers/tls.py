@@ -20,6 +20,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import NameOID
 
+from node.system.files import create_memory_file
+
 _NOT_BEFORE = datetime(1970, 1, 1, tzinfo=UTC)
 """The start of every certificate's validity period. Only the key matters, not the dates.
 
@@ -81,8 +83,8 @@ def _temporary_file(content: bytes) -> Iterator[Path]:
 
     This keeps the private key off other disks, and works when the disk is full.
     """
-    if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
-        with os.fdopen(os.memfd_create("own.pem"), "wb") as file:
+    if Path("/proc/self/fd").is_dir() and (descriptor := create_memory_file("own.pem")) is not None:
+        with os.fdopen(descriptor, "wb") as file:
             file.write(content)
             file.flush()
             yield Path(f"/proc/self/fd/{file.fileno()}")

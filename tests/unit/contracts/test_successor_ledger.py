@@ -212,7 +212,7 @@ def test_lineage_depth_is_limited() -> None:
 
     text = b'{"concordat":"genesis/5","fingerprint":"","genesis":"","signatures":[],"continues":'
     for depth in (LINEAGE_MAX, 500, 900, 990, 5_000, 40_000):
-        with pytest.raises(Malformed, match="at most 64|recursion"):
+        with pytest.raises(Malformed, match="at most 64|recursion|Stack overflow"):
             parse_genesis_file(text * depth + text[:-13] + b"}" * (depth + 1))
 
 
