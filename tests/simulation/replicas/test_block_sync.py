@@ -26,6 +26,8 @@ from simulation.replicas.lagging_node import cluster_with_lagging_node, log_star
 from simulation.replicas.ledger_checks import check_acknowledged, check_ledgers
 from simulation.replicas.world import Options, World
 
+pytestmark = pytest.mark.slow
+
 
 def test_node_behind_compacted_log_catches_up_and_votes_again() -> None:
     world, away = cluster_with_lagging_node(1, Options(nodes=3))
@@ -43,7 +45,6 @@ def test_node_behind_compacted_log_catches_up_and_votes_again() -> None:
     check_acknowledged(world, {away: world.disks[away]})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))]
 )

@@ -16,6 +16,7 @@ from simulation.replicas.clusters import cluster, settled, until
 from simulation.replicas.options import TICK_MS
 
 
+@pytest.mark.slow
 def test_only_node_with_waiting_clients_certifies_every_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -84,6 +85,7 @@ def test_lost_signatures_on_last_block_are_requested_again(
     assert world.certified[deaf] == newest
 
 
+@pytest.mark.slow
 def test_invalid_signatures_do_not_starve_valid_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """A Byzantine voter signs each block at once; the honest voter's signatures arrive later."""
     world, clients = cluster(1, 3, batching_ms=0)

@@ -73,6 +73,7 @@ def test_copy_of_any_age_catches_up_after_all_its_voters_have_left(
     check_ledgers(world)
 
 
+@pytest.mark.slow
 def test_copy_with_uncertified_voter_change_certifies_later_ones_after_long_sync(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -23,6 +23,7 @@ def test_trace_replays_run_exactly() -> None:
     assert replayed.world.history.acknowledged == drawn.world.history.acknowledged
 
 
+@pytest.mark.slow
 def test_trace_with_removed_frames_is_still_valid_run() -> None:
     frames = run_seed(5, steps=400).rng.frames
     for share in (2, 3, 5):

@@ -194,6 +194,7 @@ def test_stream_with_heartbeats_does_not_count_as_failed(fake: FakeNode, lasting
                 next(iter(client.stream_events()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ERROR_CODES)
 def test_class_of_an_error_decides_the_retries(fake: FakeNode, code: str) -> None:
     with pytest.raises(Problem) as caught:

@@ -190,6 +190,7 @@ def test_statements_match_ledger(ledger: Ledger, proofs: dict[str, bytes]) -> No
     assert facts["receipts, none"]["records"] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", [KINDS[0], *(pytest.param(kind, marks=pytest.mark.extended) for kind in KINDS[1:])]
 )

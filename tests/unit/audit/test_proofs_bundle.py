@@ -86,6 +86,7 @@ def test_acknowledgement_of_an_external_exchange_confirms_no_details() -> None:
     assert reconcile(ledger.branch) == []
 
 
+@pytest.mark.slow
 def test_parts_of_two_exchanges_cannot_be_mixed() -> None:
     ledger = create_ledger()
     exchanges = [ledger.exchange(case) for case in ("A-1", "A-2")]

@@ -147,6 +147,7 @@ def may_verify(command: click.Command) -> bool:
     return bool(imports or get_options(command) & {"--genesis", "--voters", "--mirror"})
 
 
+@pytest.mark.slow
 def test_every_command_that_may_verify_is_tried() -> None:
     names = {name for name, command in walk_commands() if may_verify(command)}
     assert names - NOT_VERIFIERS == VERIFIERS.keys()

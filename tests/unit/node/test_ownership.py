@@ -196,6 +196,7 @@ def test_no_command_loads_the_configuration_by_itself() -> None:
         assert not re.search(r"\bload_config\b", file.read_text()), file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -271,6 +272,7 @@ def test_paths_through_roots_directory_are_resolved_first(node: Path, tmp_path: 
     assert (node / "node.backup").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", ["housing/roots", "housing/link", "housing/link/..", "housing/new/deep", "outer"]
 )

@@ -77,6 +77,7 @@ def test_each_type_delivers_what_the_server_has(api: JsonApi, rows: list[Row]) -
     check_values(serve(api, rows, [field.name for field in fields]), fields, rows)
 
 
+@pytest.mark.slow
 def test_text_keeps_its_spelling_and_each_row_is_found_once(api: JsonApi) -> None:
     rows = with_codes(zip(ODD_TEXTS))
     source = serve(

@@ -64,6 +64,7 @@ def test_values_arrive(rows: list[Row], wrapper: str, encoding: str, escapes: bo
         check_values(source, fields, truth, searched_rows=1)
 
 
+@pytest.mark.slow
 def test_geojson_has_id_properties_and_geometry() -> None:
     point = '{"type":"Point","coordinates":[2.35222190000000000001,48.850]}'
     content = (

@@ -150,6 +150,7 @@ def test_a_late_value_of_another_type_is_refused(
         check_refused(source, make_fields(id="text", v=kind), match="^v .*row 2101")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["2024-01-31 09:00+08:00", "2024-01-31 09:00", None])
 def test_a_timestamp_after_thousands_of_nulls_keeps_its_time_zone(text: str | None) -> None:
     with open_table("v DATETIME", end_large_table_with(None, text)) as (source, stored):

@@ -272,6 +272,7 @@ def test_openings_round_trip_and_invalid_lines_are_reported() -> None:
         parse_opening(b"[" * 100_000)
 
 
+@pytest.mark.slow
 def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
     provider = Provider(subjects_max=2)
     for value in range(3):

@@ -397,6 +397,7 @@ def convicts(data: bytes, trunk: Branch) -> VerifiedEvidence | None:
         return None if error.remedy else VerifiedEvidence(b"", "a refusal without a remedy", ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sizes", "path", "proposals"])
 def test_evidence_with_any_byte_changed_is_rejected(
     name: str, files: dict[str, bytes], trunk: Branch

@@ -32,6 +32,8 @@ from node.replication.runtime.metrics import Metrics
 from node.web.handlers.context import DepartmentContext
 from node.web.tokens import TokenStore
 
+pytestmark = pytest.mark.slow
+
 
 class Snapshot(Branch):
     """Presents a branch as a node's store."""

@@ -47,6 +47,7 @@ def list_rows(folder: Path, *words: str) -> list[dict[str, Any]]:
     return list(shown["rows"])
 
 
+@pytest.mark.slow
 def test_acknowledged_finding_stays_quiet_and_another_occurrence_is_new(tmp_path: Path) -> None:
     book = ExchangeLedger()
     book.provide([1, 2])
@@ -134,6 +135,7 @@ def test_lawful_events_raise_no_finding(tmp_path: Path) -> None:
     assert [row["details"]["exchange_id"] for row in list_rows(tmp_path)] == [number(11).hex()]
 
 
+@pytest.mark.slow
 def test_alert_is_one_finding_per_day(tmp_path: Path) -> None:
     book = ExchangeLedger()
     counts = []

@@ -128,6 +128,7 @@ def test_approvals_name_officials_policies_and_partial_approvals() -> None:
     ] == [(1, "health", "clerk-1", None, "ward"), (2, "health", None, "policy0", None)]
 
 
+@pytest.mark.slow
 def test_exchange_in_flight_is_lawful_and_later_receipt_is_violation() -> None:
     book = ExchangeLedger()
 
@@ -210,6 +211,7 @@ def test_queries_support_timestamps_in_utc(tables: Tables) -> None:
     assert zone.utcoffset() == timedelta(0)
 
 
+@pytest.mark.slow
 def test_period_includes_only_its_own_events(tables: Tables) -> None:
     every = query_results(tables, "activity", department="health")
     times = [int(str(row["time_ms"])) for row in every]
@@ -290,6 +292,7 @@ def deny(target: TargetLedger, number: int) -> None:
 # Commands.
 
 
+@pytest.mark.slow
 def test_every_format_says_how_far_it_is_verified(target: TargetLedger, tmp_path: Path) -> None:
     mirror = mirror_branch(target.branch, tmp_path)
 

@@ -18,6 +18,8 @@ from contracts.external_exchanges import Report, encode_external_exchange
 from node.gateway.exchange.openings import requested_fields
 from unit.audit.analysis.fake_provider import Provider, people
 
+pytestmark = pytest.mark.slow
+
 
 class Auditor:
     """An auditor of three exchanges whose receipts commit to the fields id_number and name."""
@@ -56,7 +58,6 @@ def auditor(tmp_path: Path) -> Auditor:
     return Auditor(tmp_path)
 
 
-@pytest.mark.slow
 def test_granted_field_is_not_reported_as_requested(auditor: Auditor) -> None:
     assert auditor.count_name() == (3, None, 3, "no openings")
     unknown = auditor.query("over-broad")

@@ -68,6 +68,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "INLINE_SEGMENTS", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small")
 def test_worker_processes_match_inline_verification(branch: Branch) -> None:
     bad = forged(branch)
@@ -112,6 +113,7 @@ def test_workers_exit_when_parent_is_killed() -> None:
     assert parent.returncode == -signal.SIGKILL
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small")
 @pytest.mark.filterwarnings("default")
 def test_dask_cluster_matches_inline_verification(

@@ -167,6 +167,7 @@ def test_invalid_options_write_nothing(mirror: Path, tmp_path: Path) -> None:
     assert not list(tmp_path.glob("report.*"))
 
 
+@pytest.mark.slow
 def test_report_has_titles_in_its_language(mirror: Path, tmp_path: Path) -> None:
     for language, is_translated in (("zh-Hans", True), ("en", False)):
         path = tmp_path / f"{language}.html"

@@ -24,6 +24,8 @@ from support.mirrors import mirror_branch
 from cli.main import main
 from contracts.calendars import DAY_MS
 
+pytestmark = pytest.mark.slow
+
 AUTUMN = ("--from", "2026-09-01", "--to", "2026-11-01")
 OCTOBER = ("--from", "2026-10-01", "--to", "2026-11-01")
 
@@ -232,7 +234,6 @@ def test_emergency_is_listed_in_the_period_of_its_use(mirror: Path) -> None:
     assert query(mirror, "emergencies", "--from", "2026-10-01") == []
 
 
-@pytest.mark.slow
 def test_time_zone_governs_the_period_and_all_times(mirror: Path, tmp_path: Path) -> None:
     assert read_figures(write_report(mirror, tmp_path, *OCTOBER))[0] == "0"
     page = write_report(mirror, tmp_path, *OCTOBER, "--time-zone", "Asia/Shanghai")
@@ -247,7 +248,6 @@ def test_time_zone_governs_the_period_and_all_times(mirror: Path, tmp_path: Path
     assert "2026-10-01T06:30:00.000+08:00" in table
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start", ["2026-10-01", "2026-10-01T00:29:59.5"])
 def test_printed_commands_reproduce_the_report(mirror: Path, tmp_path: Path, start: str) -> None:
     period = ("--from", start, "--to", "2026-10-25T02:30+01:00", "--time-zone=Europe/Berlin")
@@ -260,7 +260,6 @@ def test_printed_commands_reproduce_the_report(mirror: Path, tmp_path: Path, sta
     assert (tmp_path / "report.html").read_bytes() == original
 
 
-@pytest.mark.slow
 def test_default_time_zone_is_that_of_the_calendar(tmp_path: Path) -> None:
     mirror = mirror_branch(make_council_ledger("+05:30").branch, tmp_path)
     page = write_report(mirror, tmp_path, *OCTOBER)

@@ -85,6 +85,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_terminated_command_removes_temporary_copies(branch: Branch, tmp_path: Path) -> None:
     data = str(write_store(branch, tmp_path / "data"))
     (tmp_path / "genesis.json").write_bytes(branch.genesis.to_json())

@@ -42,6 +42,7 @@ def test_subprocess_keeps_to_the_ports_of_its_worker(ports: list[int], project: 
     assert output.strip() == str(ports[5:10])
 
 
+@pytest.mark.slow
 def test_failure_shows_the_error_of_a_node_that_cannot_start(tmp_path: Path) -> None:
     node = Department("health", tmp_path, 8400, 7400)
     assert node.read_first_error() == []

@@ -5,6 +5,8 @@ import pty
 import subprocess
 import sys
 
+import pytest
+
 from node.admin.recovery_key import RecoveryKey
 
 PROGRAM = """
@@ -13,6 +15,7 @@ print("length", len(read_recovery_key().format_for_paper()))
 """
 
 
+@pytest.mark.slow
 def test_terminal_does_not_echo_the_recovery_key() -> None:
     paper = RecoveryKey.generate().format_for_paper().encode()
     terminal, device = pty.openpty()

@@ -362,6 +362,7 @@ def test_inaccessible_working_directory_falls_back_to_installed_config(
     assert f"cannot read {tmp_path / 'node.toml'}" in CliRunner().invoke(main, ["check"]).output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "name"),
     [

@@ -222,6 +222,7 @@ UNSOUND_STORES: dict[str, Callable[[], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", UNSOUND_STORES)
 def test_unsound_store_is_neither_copied_nor_adopted(reason: str) -> None:
     UNSOUND_STORES[reason]()

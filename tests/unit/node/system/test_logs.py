@@ -5,6 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support.requirements import needs_device
 
 from node.system.logs import (
@@ -85,6 +86,7 @@ def test_all_output_is_flushed_at_exit() -> None:
     assert offsets == sorted(offsets)
 
 
+@pytest.mark.slow
 def test_full_disk_or_closed_streams_do_not_stop_process() -> None:
     needs_device("/dev/full")
     for streams in (">/dev/full 2>/dev/full", ">&- 2>&-"):

@@ -102,6 +102,7 @@ def test_doubtful_column_names_are_not_guessed(
     assert outcomes == [first_choice, second_choice]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cell", "setting", "answer", "value"),
     [("01/02/2024", "dates", "day-first", "2024-02-01"), ("1.250", "decimal_sign", ",", "1250")],

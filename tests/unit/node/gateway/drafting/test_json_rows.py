@@ -34,6 +34,7 @@ def test_only_candidate_is_proposed(tmp_path: Path, content: str, rows: str | No
     assert suggest(tmp_path / "t.json", content).get("rows") == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "content", "choices"),
     [

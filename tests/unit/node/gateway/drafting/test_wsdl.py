@@ -141,6 +141,7 @@ def test_unknown_name_is_refused_with_the_candidates() -> None:
     assert "It has these names: wholesale." in refused.value.remedy
 
 
+@pytest.mark.slow
 def test_hundreds_of_operations_share_recursive_types() -> None:
     types = [
         "".join(element(f"m{k}", f"t:T{(n * 7 + k) % 330}") for k in range(20)) + SSN

@@ -98,6 +98,7 @@ def count_missed(requests: Sequence[Request]) -> int:
     return sum(not request.is_in_time for request in requests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("capacity", "timeout_s", "source_s"),
     [(87, 2, 0), (87, 10, 0), (87, 0.5, 0), (15, 2, 0), (250, 2, 0), (87, 10, 3)],

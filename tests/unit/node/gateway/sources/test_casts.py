@@ -155,6 +155,7 @@ def test_strings_are_read_as_lookups_read_them(
     assert INVALID in expected.values() or field.type == "text"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spelling", ["", "#.#-#", "E'(号 ###", "0##"])
 @pytest.mark.parametrize(
     "patterns",

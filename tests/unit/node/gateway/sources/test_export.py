@@ -259,6 +259,7 @@ def test_the_numeric_types_of_a_parquet_file_are_kept(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_file", [True, False])
 def test_decimals_are_exact_or_refused(tmp_path: Path, is_file: bool) -> None:
     def make(*values: str) -> Source:
@@ -274,6 +275,7 @@ def test_decimals_are_exact_or_refused(tmp_path: Path, is_file: bool) -> None:
     assert export(make(large, small), [INCOME], "csv").decode().split() == ["income", large, small]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file_format", FORMATS)
 @pytest.mark.parametrize(
     ("field", "valid", "invalid"),

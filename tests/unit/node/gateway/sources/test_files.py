@@ -241,6 +241,7 @@ def test_exact_scientific_notation_is_accepted(tmp_path: Path) -> None:
     assert read(source, TEXT, {}) == ["wine+12", "5E11", "+372 5551234"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("encoding", "text"),
     [
@@ -485,6 +486,7 @@ def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, enc
     assert set(rest) <= {(12345678,)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("field", "cell", "wanted", "setting"),
     [

@@ -113,6 +113,7 @@ def assert_lookups(source: Source) -> None:
     assert sorted(read(source, code={"in": [p["code"] for p in named]})) == as_rows(named)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "respond"),
     [

@@ -59,6 +59,7 @@ def test_replaced_workbook_is_loaded_again(tmp_path: Path) -> None:
     assert read(source, a="integer") == ()
 
 
+@pytest.mark.slow
 def test_one_of_several_sheets_must_be_declared(tmp_path: Path) -> None:
     with xlsxwriter.Workbook(tmp_path / "t.xlsx") as workbook:
         workbook.add_worksheet("Empty")

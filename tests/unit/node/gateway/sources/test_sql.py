@@ -518,6 +518,7 @@ def test_silent_address_is_tried_last(postgres: str, monkeypatch: pytest.MonkeyP
     assert tried == ["192.0.2.1", "127.0.0.1", "127.0.0.1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "url",
     [

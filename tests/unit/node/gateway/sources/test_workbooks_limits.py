@@ -136,6 +136,7 @@ def test_small_file_is_refused_before_it_takes_much_memory(tmp_path: Path, name:
     assert peak_bytes < PEAK_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_shared_string_of_an_xls_file_counts_for_each_cell(tmp_path: Path) -> None:
     source = open_workbook(tmp_path, [["name"], *[["x" * 30_000]] * 3_000], "xls")
     with pytest.raises(SourceDataError, match=TOO_LARGE):

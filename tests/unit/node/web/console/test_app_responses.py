@@ -15,6 +15,7 @@ from node.web.console.post_redirect import BYTES_MAX, COUNT_MAX, RenderedPage, R
 from node.web.http import admission
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status", "words"),
     [

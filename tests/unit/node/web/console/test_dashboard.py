@@ -82,6 +82,7 @@ def test_status_is_unknown_without_a_quorum(console: Console) -> None:
     assert status.unreachable == (UnreachableNode(operator.department, (operator.department,)),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("idle_days", "minutes", "period", "has_comparison"),
     [

@@ -32,6 +32,7 @@ def iter_filters(path: Path) -> Iterator[tuple[str, str]]:
         yield each.name, getattr(each.node, "attr", None) or getattr(each.node, "name", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", TEMPLATES, ids=lambda path: path.name)
 def test_template_shows_complete_times_and_inclusive_ends(path: Path) -> None:
     filters = list(iter_filters(path))

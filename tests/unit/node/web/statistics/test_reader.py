@@ -138,6 +138,7 @@ def test_totals_and_series_equal_the_raw_counts(history: History, data: st.DataO
     assert history.series(*query, step_ms=step_ms) == (step_ms, points)
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=50)
 @given(data=st.data())
 def test_summary_and_timeseries_equal_the_raw_counts(history: History, data: st.DataObject) -> None:

@@ -3,9 +3,12 @@
 import os
 from pathlib import Path
 
+import pytest
+
 from node.gateway.exchange.external.bulk_journal import LOAD_BATCH_SIZE, BulkJournal
 
 
+@pytest.mark.slow
 def test_lookup_finds_only_recorded_exchanges_of_same_side_across_restart(
     tmp_path: Path,
 ) -> None:

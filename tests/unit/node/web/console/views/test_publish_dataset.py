@@ -134,6 +134,7 @@ def test_resubmitted_form_publishes_once(sent: list[tuple[str, DatasetBody]]) ->
     assert [kind for kind, _ in sent] == ["publish"]
 
 
+@pytest.mark.slow
 def test_form_preserves_input_and_co_approvers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

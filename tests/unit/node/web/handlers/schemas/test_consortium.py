@@ -192,6 +192,7 @@ def iter_texts(value: Any) -> Iterator[str]:
         yield value
 
 
+@pytest.mark.slow
 def test_voter_sees_every_field_on_page_confirmation_and_command_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
