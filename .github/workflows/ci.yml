@@ -21,7 +21,8 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: debian:12
-      options: --privileged --init # the tests create mounts and network namespaces
+      # The tests create mounts, network namespaces and control groups.
+      options: --privileged --cgroupns=host --init
     timeout-minutes: 60
     steps:
       - name: Install what the next two steps need
@@ -47,3 +48,6 @@ jobs:
         with:
           python-version: "3.13"
       - run: make demo PYTHON=python3.13
+      - name: Show the nodes' logs
+        if: failure()
+        run: tail -n 100 "${TMPDIR:-/tmp}"/concordat-demo-*/*/node.log

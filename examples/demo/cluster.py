@@ -124,6 +124,7 @@ class Department:
 
     Attributes:
         tokens: API tokens by role.
+        exit_code: That of the last process that `stop` collected. Negative for a signal.
     """
 
     name: str
@@ -135,6 +136,7 @@ class Department:
     tokens: dict[str, str] = field(default_factory=dict)
     clients: dict[str, Client] = field(default_factory=dict)
     lock: threading.Lock = field(default_factory=threading.Lock)
+    exit_code: int = 0
 
     @property
     def url(self) -> str:
@@ -173,7 +175,8 @@ class Department:
             try:
                 entry = dict(json.loads(line))
             except (ValueError, TypeError):
-                plain_lines.append(line)
+                if not line.startswith("ready "):
+                    plain_lines.append(line)
                 continue
             if entry.get("level") in ("error", "critical"):
                 traceback = entry.pop("exception", "").splitlines()
@@ -197,6 +200,7 @@ class Department:
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
+        self.exit_code = self.process.returncode
         self.process = None
 
 
@@ -355,13 +359,13 @@ class Cluster:
         raise DemoFailed("there is no leader")
 
     def describe_failure(self) -> str:
-        """Return each node's first error, and the location of the logs."""
-        lines = [
-            f"{name}: {line}"
-            for name, department in self.departments.items()
-            for line in department.read_first_error()
-        ]
-        lines.append(f"The logs are kept in {self.folder}/*/node.log")
+        """Return each node's first error, and the location of the logs. Call it after `close`."""
+        lines = []
+        for name, department in self.departments.items():
+            lines += [f"{name}: {line}" for line in department.read_first_error()]
+            if department.exit_code < 0:
+                lines.append(f"{name}: the node was killed by signal {-department.exit_code}")
+        lines.append(f"The files are kept. Nodes that started have logs: {self.folder}/*/node.log")
         lines.append(f"Delete them with: rm -r {shlex.quote(str(self.folder))}")
         return "\n".join(lines)
 

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -58,7 +59,12 @@ def run_demo(*, keep: bool) -> int:
     After a failure, the nodes are stopped and their files are kept.
     """
     folder = Path(tempfile.mkdtemp(prefix="concordat-demo-"))
-    cluster = Cluster(folder, trust_clock=True)
+    try:
+        cluster = Cluster(folder, trust_clock=True)
+    except DemoFailed as error:
+        folder.rmdir()
+        echo(f"FAILED: {error}")
+        return 1
     interrupts = (signal.SIGINT, signal.SIGTERM)
     previous = [signal.signal(number, signal.default_int_handler) for number in interrupts]
     is_kept = has_failed = False
@@ -77,10 +83,10 @@ def run_demo(*, keep: bool) -> int:
     except KeyboardInterrupt:
         echo("interrupted; cleaning up")
         return 130
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 - any failure keeps the logs
         has_failed = True
         if not isinstance(error, DemoFailed | CommandError):
-            raise
+            traceback.print_exc(file=sys.stdout)
         echo(f"FAILED: {error}")
         return 1
     finally:

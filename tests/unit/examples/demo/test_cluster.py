@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from demo.cluster import DemoFailed, Department, free_ports
+from demo.cluster import Cluster, DemoFailed, Department, free_ports
 from support.ports import partition_ports
 
 
@@ -50,3 +50,15 @@ def test_failure_shows_the_error_of_a_node_that_cannot_start(tmp_path: Path) -> 
     node.start()
     assert node.process is not None and node.process.wait() != 0
     assert "node.toml" in "".join(node.read_first_error())
+
+
+def test_failure_names_a_node_that_was_killed(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, {"health": "Health Commission"})
+    node = cluster["health"]
+    node.folder.mkdir()
+    (node.folder / "node.log").write_text(f"ready {node.url}\n")
+    node.process = subprocess.Popen(["sleep", "60"])
+    node.process.kill()
+    node.process.wait()
+    cluster.close()
+    assert cluster.describe_failure().startswith("health: the node was killed by signal 9\n")
