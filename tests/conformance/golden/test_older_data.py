@@ -42,6 +42,7 @@ def assert_refused(exit_code: int, output: str) -> None:
     assert "There is no migration" in text, output
 
 
+@pytest.mark.slow
 def test_node_does_not_start() -> None:
     command = build_command("concordat-node", "run", "--config", "health/node.toml")
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

@@ -22,6 +22,8 @@ from simulation.replicas.ledger_checks import check_acknowledged, check_agreemen
 from simulation.replicas.options import Options
 from simulation.replicas.world import CLOCK_MS, World
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 TABLE = encode(
     Description(
@@ -71,7 +73,6 @@ def write_during_clock_jump(world: World, first: bytes, other: bytes) -> bool:
     return write_and_wait(world, other, 3, within_ms=20 * world.options.timeout_ms)
 
 
-@pytest.mark.slow
 def test_leader_clock_jump_does_not_stall_bare_majority() -> None:
     world, first, other = bare_majority(1)
     assert write_during_clock_jump(world, first, other)
@@ -169,7 +170,6 @@ def has_unexecuted_entry(world: World) -> bool:
     return 2 * sum(disk.last_entry > newest for disk in world.disks.values()) > len(world.disks)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_ledger_progresses_after_all_clocks_were_one_day_ahead(seed: int) -> None:
     """All nodes crash while a majority stores an entry that none has executed."""

@@ -18,6 +18,8 @@ from simulation.replicas.restores import restore
 from simulation.replicas.world import World
 from simulation.replicas.writes import write_and_wait
 
+pytestmark = pytest.mark.slow
+
 
 def admit(world: World, node: bytes, *, replaces: bytes | None = None) -> None:
     department, number = world.department_of[node], world.number_of[node]
@@ -47,7 +49,6 @@ def record_copies(world: World, node: bytes) -> dict[tuple[int, bool], Disk]:
     return copies
 
 
-@pytest.mark.slow
 def test_copy_of_any_age_catches_up_after_all_its_voters_have_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -73,7 +74,6 @@ def test_copy_of_any_age_catches_up_after_all_its_voters_have_left(
     check_ledgers(world)
 
 
-@pytest.mark.slow
 def test_copy_with_uncertified_voter_change_certifies_later_ones_after_long_sync(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -116,7 +116,6 @@ def test_node_is_promoted_only_once_it_runs(leaving_count: int) -> None:
     until(world, lambda: world.voter_tracker.has_reached_target)
 
 
-@pytest.mark.slow
 def test_responsive_node_is_not_promoted_while_it_is_behind() -> None:
     world = start_cluster(2)
     founders = world.nodes

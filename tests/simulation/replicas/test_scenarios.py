@@ -9,6 +9,8 @@ from simulation.replicas.options import Options
 from simulation.replicas.processes import Process
 from simulation.replicas.world import CLOCK_MS, World
 
+pytestmark = pytest.mark.slow
+
 
 def test_node_restored_from_backup_never_participates_again() -> None:
     """A7. A node participates although its store was rolled back."""
@@ -67,7 +69,6 @@ def test_record_submitted_to_three_nodes_is_appended_once() -> None:
     assert len(world.invariants.record_positions) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2))]
 )

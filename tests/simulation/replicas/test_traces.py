@@ -9,6 +9,8 @@ from simulation.replicas.randomness import RandomSource, Trace, parse_trace
 from simulation.replicas.runs import read_trace, run_seed, run_simulation, run_trace
 from simulation.replicas.shrink import failure_of, shrink
 
+pytestmark = pytest.mark.slow
+
 TRACES = sorted((Path(__file__).parent / "traces").glob("*.trace"))
 
 
@@ -23,7 +25,6 @@ def test_trace_replays_run_exactly() -> None:
     assert replayed.world.history.acknowledged == drawn.world.history.acknowledged
 
 
-@pytest.mark.slow
 def test_trace_with_removed_frames_is_still_valid_run() -> None:
     frames = run_seed(5, steps=400).rng.frames
     for share in (2, 3, 5):

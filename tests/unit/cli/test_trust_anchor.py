@@ -25,6 +25,8 @@ from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.main import main
 from ledger.codec import encode
 
+pytestmark = pytest.mark.slow
+
 VERIFIERS = {
     "audit check": ("{}.proof", "{}.proof --ledger {}.data", "{}.proof --voters {}.chain"),
     "audit compare": ("{}.data", "{}.mirror {}.export", "{}.export/checkpoint"),
@@ -147,13 +149,11 @@ def may_verify(command: click.Command) -> bool:
     return bool(imports or get_options(command) & {"--genesis", "--voters", "--mirror"})
 
 
-@pytest.mark.slow
 def test_every_command_that_may_verify_is_tried() -> None:
     names = {name for name, command in walk_commands() if may_verify(command)}
     assert names - NOT_VERIFIERS == VERIFIERS.keys()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "arguments"), [(name, each) for name in VERIFIERS for each in VERIFIERS[name]]
 )

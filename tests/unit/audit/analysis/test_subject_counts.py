@@ -33,12 +33,13 @@ from ledger.types import LeafIndex
 from unit.audit.analysis.fake_provider import Provider, people
 from unit.contracts.harness import offer
 
+pytestmark = pytest.mark.slow
+
 
 def reported(found: Recount) -> list[tuple[str, bytes]]:
     return [(fault.code, fault.exchange_id) for fault in found.violations]
 
 
-@pytest.mark.slow
 def test_distinct_subjects_are_counted_once_across_exchanges() -> None:
     provider = Provider(subjects_max=5)
     for value in range(20):
@@ -272,7 +273,6 @@ def test_openings_round_trip_and_invalid_lines_are_reported() -> None:
         parse_opening(b"[" * 100_000)
 
 
-@pytest.mark.slow
 def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
     provider = Provider(subjects_max=2)
     for value in range(3):

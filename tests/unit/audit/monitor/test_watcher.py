@@ -28,6 +28,8 @@ from ledger import store_keys
 from ledger.checkpoints import parse_certificate
 from ledger.codec import encode
 
+pytestmark = pytest.mark.slow
+
 CITY = InMemoryConsortium()
 HONEST = ("health", "housing", "transport")
 
@@ -107,7 +109,6 @@ def grow(branch: Branch, name: str, blocks: int, signers: tuple[str, ...] = HONE
 TRUNK = grow(Branch(CITY), "trunk", 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("blocks", "is_followed"), [(1, False), (1, True), (3, True), (5, False)], ids=str
 )

@@ -22,6 +22,8 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.timestamps import to_datetime
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "=1+1<script>alert(1)</script>\u200b"
 DAY_MS = 86_400_000
 
@@ -118,7 +120,6 @@ def test_workbook_has_the_rows_that_the_page_omits(
     assert isinstance(first, datetime) and first.date() == to_datetime(START_MS).date()
 
 
-@pytest.mark.slow
 def test_two_mirrors_give_identical_files(mirror: Path, tmp_path: Path) -> None:
     other = tmp_path / "other"
     shutil.copytree(mirror, other, ignore=shutil.ignore_patterns("findings.*"))
@@ -167,7 +168,6 @@ def test_invalid_options_write_nothing(mirror: Path, tmp_path: Path) -> None:
     assert not list(tmp_path.glob("report.*"))
 
 
-@pytest.mark.slow
 def test_report_has_titles_in_its_language(mirror: Path, tmp_path: Path) -> None:
     for language, is_translated in (("zh-Hans", True), ("en", False)):
         path = tmp_path / f"{language}.html"

@@ -24,6 +24,8 @@ from node.config import load_config
 from node.replication.credentials.identity import load_genesis
 from node.web.health.checks import HealthCheck
 
+pytestmark = pytest.mark.slow
+
 SECRET = "a-secret-of-the-node"
 WITNESS_KEY = verifier_key("witness.example", COSIGNATURE_TYPE, bytes(32))
 ENDPOINTS = ("authorization_endpoint", "token_endpoint", "jwks_uri")

@@ -32,6 +32,8 @@ from node.web.health.checks import run_local_checks
 from node.web.statistics.database import open_database
 from node.web.statistics.updater import DATABASE_FILE
 
+pytestmark = pytest.mark.slow
+
 KEY = get_recovery_key(PROVIDER)
 KEY_TEXT = KEY.format_for_paper()
 BACKUP, COPY = Path("backups/today.backup"), Path(f"backups/{PROVIDER}.ledger-copy")
@@ -195,7 +197,6 @@ UNUSABLE_COPIES: dict[str, Callable[[], object]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reason", UNUSABLE_COPIES)
 def test_restore_replays_instead_of_using_a_bad_copy(reason: str) -> None:
     UNUSABLE_COPIES[reason]()
@@ -222,7 +223,6 @@ UNSOUND_STORES: dict[str, Callable[[], object]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reason", UNSOUND_STORES)
 def test_unsound_store_is_neither_copied_nor_adopted(reason: str) -> None:
     UNSOUND_STORES[reason]()
@@ -265,7 +265,6 @@ commands.main()
 """
 
 
-@pytest.mark.slow
 def test_hanging_or_killed_copy_harms_neither_backups_nor_the_previous_copy() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", PAUSED_COPY_SCRIPT, *map(str, REFRESH)]
@@ -283,7 +282,6 @@ def test_hanging_or_killed_copy_harms_neither_backups_nor_the_previous_copy() ->
     assert not [*OLD.glob("data/backup/*"), *OLD.glob("spool/ledger-copy/*")]
 
 
-@pytest.mark.slow
 def test_doctor_reports_a_copy_that_is_killed_every_time() -> None:
     script = PAUSED_COPY_SCRIPT.replace("SIGSTOP", "SIGKILL")
     for _ in range(2):

@@ -35,6 +35,8 @@ from node.gateway.sources.export import ExportCancelled, FileFormat, write_expor
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.snapshots import CsvSnapshot, Snapshot, SnapshotColumn
 
+pytestmark = pytest.mark.slow
+
 FIELDS = ID, NAME, ROOMS, INCOME, ACTIVE, BORN, SEEN = (
     SourceField("id", "text", "resident", ("A[0-9]",)),
     SourceField("name", "text"),
@@ -176,7 +178,6 @@ CONDITIONS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["csv", "parquet", "json"])
 @settings(max_examples=6, deadline=None, phases=[Phase.generate])
 @given(
@@ -234,7 +235,6 @@ def test_csv_has_canonical_values_and_tells_null_from_empty(source: Source) -> N
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("file_format", FORMATS)
 @pytest.mark.parametrize("rows", [[], [(None,), ("",), (None,)], [("x" * 9_000_000,)] * 3])
 def test_empty_tables_null_rows_and_long_rows_survive_the_pipe(
@@ -259,7 +259,6 @@ def test_the_numeric_types_of_a_parquet_file_are_kept(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_file", [True, False])
 def test_decimals_are_exact_or_refused(tmp_path: Path, is_file: bool) -> None:
     def make(*values: str) -> Source:
@@ -275,7 +274,6 @@ def test_decimals_are_exact_or_refused(tmp_path: Path, is_file: bool) -> None:
     assert export(make(large, small), [INCOME], "csv").decode().split() == ["income", large, small]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("file_format", FORMATS)
 @pytest.mark.parametrize(
     ("field", "valid", "invalid"),
@@ -291,7 +289,6 @@ def test_an_invalid_value_is_reported_by_its_field_only(
     assert "4711" not in f"{raised.value} {raised.value.public_detail} {raised.value.__context__}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_snapshot", [True, False])
 def test_rows_outside_the_filter_have_no_effect(tmp_path: Path, has_snapshot: bool) -> None:
     fields, conditions = [INCOME, SEEN], [Condition(ROOMS, ">", 0), Condition(ACTIVE, "=", True)]
@@ -405,7 +402,6 @@ def test_pandas_polars_and_duckdb_open_both_formats(tmp_path: Path) -> None:
     assert [parse(table, FIELDS) for table in tables] == [parse(rows, FIELDS)] * 6
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["csv", "json"])
 def test_text_is_released_unchanged_and_compared_in_nfc(tmp_path: Path, kind: Any) -> None:
     texts = ["a\r\nb\rc", "e\u0301\0e\u0301", "e\u0301", "\U0002ebf0\uf900", "a" + "\u0301" * 40]

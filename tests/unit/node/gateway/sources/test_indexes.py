@@ -16,6 +16,8 @@ from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.indexes import INDEXED_ROWS_MIN
 from node.gateway.sources.sql import SqlSource
 
+pytestmark = pytest.mark.slow
+
 ROWS = INDEXED_ROWS_MIN
 LOCAL = SourceField("person", "text", "local")
 RESIDENT = SourceField("person", "text", "resident", ("AK[0-9]{2}", "[0-9]{4}"))
@@ -180,7 +182,6 @@ def check_advice(register: Register, source: SqlSource, field: SourceField, valu
     assert source.suggest_index(field) is None
 
 
-@pytest.mark.slow
 @on_all
 @pytest.mark.parametrize("field", [LOCAL, RESIDENT], ids=["local", "resident"])
 @pytest.mark.parametrize(

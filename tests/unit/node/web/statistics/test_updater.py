@@ -33,6 +33,8 @@ from node.web.statistics.reader import Selection
 from node.web.statistics.writer import UsageStatsWriter
 from unit.contracts.harness import TAG_KEY
 
+pytestmark = pytest.mark.slow
+
 ALL = Selection()
 ALL_TIME = (0, START_MS + 100 * DAY_MS)
 REFERENCE_QUERY = """

@@ -22,6 +22,8 @@ from node.web.handlers.datasets import publish_dataset
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DatasetBody, PublishResult
 
+pytestmark = pytest.mark.slow
+
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "external")
 PUBLISHED = Dataset(
     publisher="taxes",
@@ -134,7 +136,6 @@ def test_resubmitted_form_publishes_once(sent: list[tuple[str, DatasetBody]]) ->
     assert [kind for kind, _ in sent] == ["publish"]
 
 
-@pytest.mark.slow
 def test_form_preserves_input_and_co_approvers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -193,7 +194,6 @@ def test_form_preserves_input_and_co_approvers(
     event_loop.run(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "reason", "remedy"),
     [
@@ -227,7 +227,6 @@ def test_source_is_checked_before_anything_is_written(
     event_loop.run(scenario())
 
 
-@pytest.mark.slow
 def test_register_with_its_own_key_needs_an_answer_for_each_number(tmp_path: Path) -> None:
     folder = bootstrap_single_node(tmp_path)
     (folder / "cars.csv").write_text("plate,owner\n17,SYN-1\n")
