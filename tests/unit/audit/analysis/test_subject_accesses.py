@@ -27,8 +27,6 @@ from ledger.codec import encode
 from ledger.genesis import RecordKey
 from ledger.statements import record_key_statement
 
-pytestmark = pytest.mark.slow
-
 Sample = tuple[PatientRegister, Mirror]
 
 

@@ -33,8 +33,6 @@ from ledger.types import LeafIndex
 from unit.audit.analysis.fake_provider import Provider, people
 from unit.contracts.harness import offer
 
-pytestmark = pytest.mark.slow
-
 
 def reported(found: Recount) -> list[tuple[str, bytes]]:
     return [(fault.code, fault.exchange_id) for fault in found.violations]

@@ -18,8 +18,6 @@ from contracts.external_exchanges import Report, encode_external_exchange
 from node.gateway.exchange.openings import requested_fields
 from unit.audit.analysis.fake_provider import Provider, people
 
-pytestmark = pytest.mark.slow
-
 
 class Auditor:
     """An auditor of three exchanges whose receipts commit to the fields id_number and name."""
