@@ -18,7 +18,7 @@ def cases(folder: Path) -> list[dict]:
 
 
 def test_inclusion_vectors_give_expected_result(external_data: Path) -> None:
-    judged = 0
+    tested = 0
     for case in cases(external_data / "vectors/merkle-testdata/testdata/inclusion"):
         try:
             check_inclusion(
@@ -32,12 +32,12 @@ def test_inclusion_vectors_give_expected_result(external_data: Path) -> None:
         except ProofMismatch:
             refused = True
         assert refused is case["wantErr"], case["desc"]
-        judged += 1
-    assert judged == 98
+        tested += 1
+    assert tested == 98
 
 
 def test_consistency_vectors_give_expected_result(external_data: Path) -> None:
-    judged = 0
+    tested = 0
     for case in cases(external_data / "vectors/merkle-testdata/testdata/consistency"):
         try:
             check_consistency(
@@ -51,5 +51,5 @@ def test_consistency_vectors_give_expected_result(external_data: Path) -> None:
         except ProofMismatch:
             refused = True
         assert refused is case["wantErr"], case["desc"]
-        judged += 1
-    assert judged == 98
+        tested += 1
+    assert tested == 98

@@ -87,9 +87,9 @@ def test_newer_block_version_prompts_upgrade() -> None:
         with pytest.raises(InvalidProof) as refused:
             check_proof(later, TRUST)
         assert refused.value.remedy == "Use the client from a newer release of Concordat."
-        with pytest.raises(AuditRefuses) as judged:
+        with pytest.raises(AuditRefuses) as audit_error:
             audit_proof(later, parse_genesis_file(GENESIS))
-        assert judged.value.remedy == "Install a newer version of Concordat."
+        assert audit_error.value.remedy == "Install a newer version of Concordat."
 
 
 @pytest.mark.parametrize("name", ["proof", "genesis"])

@@ -55,16 +55,16 @@ def test_verification_is_cofactorless_and_rejects_low_order_and_non_canonical(
         "reencoded_k",
     }
     for case in cases:
-        judged = is_valid_signature(
+        is_valid = is_valid_signature(
             bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"])
         )
-        assert not (judged and refused_flags & set(case["flags"] or ())), case["number"]
+        assert not (is_valid and refused_flags & set(case["flags"] or ())), case["number"]
 
 
 def test_wycheproof_vectors_give_expected_results(external_data: Path) -> None:
     path = external_data / "vectors/wycheproof/testvectors_v1/ed25519_test.json"
     content = json.loads(path.read_text())
-    judged = 0
+    tested = 0
     for group in content["testGroups"]:
         public_key = bytes.fromhex(group["publicKey"]["pk"])
         for case in group["tests"]:
@@ -73,8 +73,8 @@ def test_wycheproof_vectors_give_expected_results(external_data: Path) -> None:
                 public_key, bytes.fromhex(case["msg"]), bytes.fromhex(case["sig"])
             )
             assert got is expected, case["tcId"]
-            judged += 1
-    assert judged == content["numberOfTests"]
+            tested += 1
+    assert tested == content["numberOfTests"]
 
 
 def test_identity_as_r_is_rejected_although_openssl_accepts_it() -> None:

@@ -192,8 +192,8 @@ def test_lines_of_multiple_grants_are_checked_against_items(branch: Branch) -> N
         other = Branch(consortium)
         other.values[store_keys.leaf_key(LeafIndex(0))] = record.leaf_bytes
         other.values[store_keys.attached_key(LeafIndex(0))] = data
-        [(_, judged)] = audit_segments(other, audit_inline)
-        assert [code for _, code, _ in judged.findings] == ([] if fault is None else [fault])
+        [(_, audited)] = audit_segments(other, audit_inline)
+        assert [code for _, code, _ in audited.findings] == ([] if fault is None else [fault])
 
 
 def test_cores_are_counted_without_cpu_affinity_support(
