@@ -6,6 +6,7 @@ package, so an auditor can use it on its own.
 | subject                                      | module                                            |
 |----------------------------------------------|---------------------------------------------------|
 | canonical encoding, validation of strings    | `codec`, `types`                                  |
+| recognition of data from later versions      | `unknown_fields`                                  |
 | titles in several languages                  | `translations`                                    |
 | signatures and the statements they cover     | `signatures`, `statements`                        |
 | records and their attachments                | `records`, `attachments`                          |

@@ -9,7 +9,7 @@ union. Unknown fields, wrong types and strings that violate the rules below are 
 contains maps or floats, so key order and rounding cannot differ.
 
 A format evolves by appending fields (`Format.later`), which leaves the encoding of older values
-unchanged.
+unchanged. Older software recognizes such data as newer (`ledger.unknown_fields`).
 
 `Decoder` decodes one format. It skips fields of type `msgspec.Raw`, which need their own `Decoder`
 to validate their encoding.
@@ -18,8 +18,7 @@ to validate their encoding.
 import re
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 
@@ -34,6 +33,7 @@ from ledger.errors import (
     WrongFileKind,
 )
 from ledger.quotas import GenerationalCache
+from ledger.unknown_fields import UnknownFields
 
 # Validation rules for strings in records. They give the same result on every replica and every
 # Python version.
@@ -131,6 +131,15 @@ Value = TypeVar("Value")
 
 _ENCODER = msgspec.msgpack.Encoder()
 
+DECODE_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+"""What msgspec raises for invalid input."""
+
+INSPECTED_BYTES_MAX = 1024 * 1024
+"""Maximum size of invalid input that is inspected for unknown fields.
+
+That decodes it without a type, which can take 60 times its size in memory.
+"""
+
 
 class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """Base class of all formats: an immutable array of fields in definition order.
@@ -142,10 +151,13 @@ class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     Attributes:
         later: For each appended field, the rules version that introduced it
             (`contracts.consortium`).
+        later_values: For each field that holds an enumeration, the values that were added to it
+            with their rules versions, such as `{"disclosure": {"weekly": 2}}`.
         since: The rules version that introduced the format itself, if it is a member of a union.
     """
 
     later: ClassVar[tuple[int, ...]] = ()
+    later_values: ClassVar[Mapping[str, Mapping[str, int]]] = {}
     since: ClassVar[int] = 1
 
 
@@ -167,7 +179,7 @@ def encode(value: Any) -> bytes:
 
 
 _STABLE_TYPES: set[type] = set()
-"""The types seen so far that contain no field or format added by a later version."""
+"""The types seen so far that contain nothing added by a later version."""
 
 
 def _is_stable(value_type: type) -> bool:
@@ -184,8 +196,8 @@ def _is_extended(value_type: type) -> bool:
 
 
 def _has_extensions(info: inspect.Type) -> bool:
-    """Return True if a type contains a field or format that a later version added."""
-    return any(format_type.later or format_type.since > 1 for format_type in _formats(info))
+    """Return True if a type contains a field, value or format that a later version added."""
+    return any(each.later or each.later_values or each.since > 1 for each in _formats(info))
 
 
 def _formats(info: inspect.Type) -> Iterator[type[Format]]:
@@ -242,7 +254,14 @@ def required_rules_version(value: Any) -> int:
         for (rules, default), field in zip(later, fields[len(fields) - len(later) :], strict=True)
         if field != default
     ]
-    return max(int(value.since), *used, *map(required_rules_version, fields))
+    if isinstance(value, Format):
+        used.append(value.since)
+        for name, versions in value.later_values.items():
+            field = getattr(value, name)
+            used += [
+                versions.get(item, 1) for item in (field if type(field) is tuple else (field,))
+            ]
+    return max([1, *used, *map(required_rules_version, fields)])
 
 
 def check_rules_version(value: Value, rules: int) -> Value:
@@ -268,7 +287,7 @@ class Decoder(Generic[Value]):
         "_decoder",
         "_encode",
         "_find_string_error",
-        "_version_fields",
+        "_info",
         "_what",
     )
 
@@ -284,7 +303,7 @@ class Decoder(Generic[Value]):
         if isinstance(info, inspect.StructType) and not is_extended:
             _STABLE_TYPES.add(info.cls)  # so `encode` need not inspect it again
         self._find_string_error = _build_validator(info)
-        self._version_fields = _version_fields(info)
+        self._info = info
         self._cache: GenerationalCache[bytes, Value] | None = (
             GenerationalCache(cache_bytes, size_of=len) if cache_bytes else None
         )
@@ -314,8 +333,8 @@ class Decoder(Generic[Value]):
             raise Malformed(self._what, f"{len(data)} bytes, at most {self._bytes_max} allowed")
         try:
             value = self._decoder.decode(data)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            self._check_versions(data)
+        except DECODE_ERRORS as error:
+            self._check_not_newer(data)
             raise Malformed(self._what, str(error)) from None
         if self._encode(value) != data:
             raise Malformed(self._what, "not canonically encoded")
@@ -324,30 +343,43 @@ class Decoder(Generic[Value]):
             raise InvalidText(self._what, error_message.removeprefix("."))
         return value
 
-    def _check_versions(self, data: bytes) -> None:
-        """Raise NewerFormatVersion if a version field in `data` exceeds the highest known value."""
-        for tag, position, name, known in self._version_fields:
-            with suppress(msgspec.MsgspecError, RecursionError, IndexError):
-                fields = msgspec.msgpack.decode(data, type=list[msgspec.Raw])
-                number = msgspec.msgpack.decode(fields[position], type=int)
-                tag_matches = tag is None or msgspec.msgpack.decode(fields[0]) == tag
-                if tag_matches and number > known:
-                    raise NewerFormatVersion(self._what, name, number)
+    def _check_not_newer(self, data: bytes) -> None:
+        """Raise NewerFormatVersion if only a later version's additions make `data` invalid."""
+        if len(data) > INSPECTED_BYTES_MAX:
+            return
+        try:
+            untyped = msgspec.msgpack.decode(data)
+            if _ENCODER.encode(untyped) != data:
+                return
+        except DECODE_ERRORS:
+            return
+        unknown = UnknownFields(untyped, self._info)
+        if not unknown.descriptions:
+            return
+        try:
+            known = self._decoder.decode(_ENCODER.encode(unknown.known))
+        except DECODE_ERRORS:
+            if not unknown.has_unknown_value:
+                return
+            known = None
+        raise NewerFormatVersion(self._what, unknown.descriptions[0], known=known) from None
 
 
-def _version_fields(info: inspect.Type) -> tuple[tuple[str | int | None, int, str, int], ...]:
-    """Return the version fields of a format, which are those typed as a Literal of integers.
+def parse_known_fields(parse: Callable[[bytes], Value], data: bytes) -> Value:
+    """Parse `data`, and ignore whatever a later version added to it.
 
-    Each is a tuple of the format's tag, the field's position, its name and its highest known value.
+    The caller must not use enumerations and version numbers, which may be placeholders.
+
+    Raises:
+        Malformed: The rest is invalid too.
     """
-    fields = []
-    for member in info.types if isinstance(info, inspect.UnionType) else (info,):
-        if isinstance(member, inspect.StructType):
-            for position, field in enumerate(member.fields, start=0 if member.tag is None else 1):
-                if isinstance(field.type, inspect.LiteralType):
-                    known = [value for value in field.type.values if isinstance(value, int)]
-                    fields += [(member.tag, position, field.name, max(known))] if known else []
-    return tuple(fields)
+    try:
+        return parse(data)
+    except NewerFormatVersion as error:
+        if error.known is None:
+            raise Malformed(error.what, "its layout is unknown") from None
+        known: Value = error.known
+        return known
 
 
 @cache
@@ -374,14 +406,14 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
     family, _, known = kind.rpartition("/")
     try:
         declared = msgspec.json.decode(data, type=dict[str, Any]).get(member)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except DECODE_ERRORS:
         return
     number = re.fullmatch(rf"{family}/([0-9]{{1,9}})", str(declared), re.ASCII)
     other = re.fullmatch(r"([a-z-]{1,40})/[0-9]{1,9}", str(declared), re.ASCII)
     if number is None and other is not None and "/" not in family:
         raise WrongFileKind(what, other[1])
     if number is not None and int(number[1]) > int(known):
-        raise NewerFormatVersion(what, "format", declared)
+        raise NewerFormatVersion(what, f"format {declared}")
     if number is not None and 0 < int(number[1]) < int(known):
         raise OlderFormatVersion(what, declared)
 

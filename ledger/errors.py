@@ -4,6 +4,8 @@ Programming errors raise TypeError or ValueError instead, and a broken invariant
 AssertionError.
 """
 
+from typing import Any
+
 
 class LedgerError(Exception):
     """Base class of all errors raised by the ledger's formats and proofs.
@@ -38,14 +40,17 @@ class NewerFormatVersion(Malformed):
     """Bytes that only a later version of this software can read.
 
     Args:
-        name: Name of the version field, such as "version".
-        number: Its value in the input.
+        unknown: What this version does not know, such as "version 2".
+
+    Attributes:
+        known: The value without the unknown parts (`ledger.unknown_fields`), or None.
     """
 
     remedy = "Install a newer version of Concordat."
 
-    def __init__(self, what: str, name: str, number: object) -> None:
-        super().__init__(what, f"this version does not know its {name} {number}")
+    def __init__(self, what: str, unknown: str, *, known: Any = None) -> None:
+        super().__init__(what, f"this version does not know its {unknown}")
+        self.known = known
 
 
 class OlderFormatVersion(Malformed):

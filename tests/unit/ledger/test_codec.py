@@ -78,7 +78,7 @@ def test_non_canonical_encoding_is_malformed(encoding: bytes) -> None:
         (b"\x81\xa6number\x05", "Expected `array`"),
         (b"\x95\x05\xc4\x01\x00\x91\x91\xa1\xff\xc0\x01", "UTF-8"),
         (bytes(1_001), "at most 1000"),
-        (b"\x96\x05\xc4\x01\x00\x90\xc0\x01\x02", "at most length 5"),
+        (b"\x96\x05\xc4\x01\x00\x90\xc0\x01\x02", "does not know its field after `rest`"),
     ],
 )
 def test_bytes_not_matching_format_are_malformed(data: bytes, why: str) -> None:
@@ -366,7 +366,7 @@ def test_newer_version_number_requires_software_update() -> None:
                 NewerFormatVersion, match="^thing: this version does not know its version 3$"
             ):
                 numbered.decode(msgpack.packb(array))
-        for other in ([7, 0, "a"], [7, 1, 1], [7, "3", "a"], [7], 7, [8, 3, 3]):
+        for other in ([7, 0, "a"], [7, 1, 1], [7, "3", "a"], [7], 7, [8, "3", 3]):
             with pytest.raises(Malformed) as caught:
                 numbered.decode(msgpack.packb(other))
             assert not isinstance(caught.value, NewerFormatVersion)
