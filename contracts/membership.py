@@ -196,8 +196,6 @@ class UpgradeRules(Format, frozen=True, tag=12):
         cancel: Whether to cancel the scheduled upgrade to this version.
     """
 
-    later = (1,)
-
     number: Natural
     cancel: bool = False
 

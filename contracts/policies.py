@@ -81,12 +81,9 @@ class Policy(Format, frozen=True):
 
     Attributes:
         document: SHA-256 of the document, or None after withdrawal.
-        version: Starts at 1 and increases with each change.
     """
 
     document: Hash | None
-    version: Natural
-    changed_height: Natural
 
 
 _POLICY: Decoder[Policy] = Decoder(Policy, what="policy", bytes_max=256)
@@ -176,7 +173,4 @@ def _find_citation_refusal(
 
 
 def _put_policy(context: Context, name: str, document: bytes | None) -> None:
-    current = get_policy(context.state, context.department, name)
-    version = 1 if current is None else current.version + 1
-    value = Policy(document, version, context.height)
-    context.state.put(policy_key(context.department, name), encode(value))
+    context.state.put(policy_key(context.department, name), encode(Policy(document)))

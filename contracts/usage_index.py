@@ -122,7 +122,6 @@ class IndexState(Format, frozen=True):
     """A usage index as stored in the state.
 
     Attributes:
-        record_id: Id of the `subjects.index` record.
         start_ms: The start of the index's period in Unix time.
         end_ms: Its end.
         before_ms: The cutoff of the period's previous index, or 0 if there is none.
@@ -133,7 +132,6 @@ class IndexState(Format, frozen=True):
     """
 
     index: SubjectsIndex
-    record_id: Hash
     event: GrantEvent
     start_ms: Natural
     end_ms: Natural
@@ -385,7 +383,6 @@ def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
         pending_height = previous.pending_height
     state = IndexState(
         index=body,
-        record_id=context.record_id,
         event=current_event(context),
         start_ms=period.start_ms,
         end_ms=period.end_ms,

@@ -135,13 +135,11 @@ class Enrolment(Format, frozen=True):
 
     Attributes:
         ledger_id: The ledger to join, or 32 zero bytes for founders.
-        created_ms: Unix time.
     """
 
     version: Literal[1]
     ledger_id: Hash
     department: EnrolledDepartment
-    created_ms: Natural
 
 
 class SignedEnrolment(Format, frozen=True):

@@ -196,7 +196,6 @@ class _Sync:
                 status,
                 source=self._location,
                 token_digest=self._token_digest,
-                synced_ms=self._now_ms,
             )
         if any(source.get(store_keys.attached_key(LeafIndex(index))) for index in missing):
             with self._open_next_store(resume=False) as store:
@@ -256,7 +255,6 @@ class _Sync:
                 signers=result.signers,
                 source=self._location,
                 token_digest=self._token_digest,
-                synced_ms=self._now_ms,
                 retried_ms=previous.retried_ms if previous and not missing else self._now_ms,
             )
             self._add_attachments(store, source, missing)

@@ -46,7 +46,6 @@ class MirrorStatus(msgspec.Struct, frozen=True):
         time_ms: The time of that block.
         signers: The departments whose nodes signed its certificate.
         source: The URL or absolute path of the last source that was up to date.
-        synced_ms: When that source was read, by the auditor's clock.
         missing_attachments: The number of records whose items no source has provided.
         retried_ms: When a source was last asked for those items.
         generation: The number of the ledger store that holds this state.
@@ -60,7 +59,6 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     root: bytes
     signers: tuple[str, ...]
     source: str
-    synced_ms: int
     missing_attachments: int = 0
     retried_ms: int = 0
     generation: int = 1

@@ -2,7 +2,6 @@
 
 import json
 import os
-import time
 from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
@@ -302,7 +301,7 @@ def _sign_enrolment(
     enrolled: EnrolledDepartment, ledger_id: bytes, sign: Callable[[bytes], tuple[bytes, ...]]
 ) -> EnrolmentFile:
     """Build an enrolment file. `sign` returns one signature per key of the department, in order."""
-    enrolment = Enrolment(1, ledger_id, enrolled, time.time_ns() // 1_000_000)
+    enrolment = Enrolment(1, ledger_id, enrolled)
     data = encode(enrolment)
     file = EnrolmentFile(enrolment, data, sign(enrolment_statement(ledger_id, data)))
     file.check()

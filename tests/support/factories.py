@@ -65,9 +65,7 @@ def sign_enrolment(
     department: EnrolledDepartment, ledger_id: bytes, signers: Sequence[Signer]
 ) -> EnrolmentFile:
     """Build an enrolment file. `signers` must be in the order of the department's keys."""
-    enrolment = Enrolment(
-        version=1, ledger_id=ledger_id, department=department, created_ms=START_MS
-    )
+    enrolment = Enrolment(version=1, ledger_id=ledger_id, department=department)
     enrolment_bytes = encode(enrolment)
     statement = enrolment_statement(ledger_id, enrolment_bytes)
     return EnrolmentFile(enrolment, enrolment_bytes, tuple(key.sign(statement) for key in signers))

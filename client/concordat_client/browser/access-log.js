@@ -104,7 +104,7 @@ const ACCESS_TERMS = fields("version purpose legal_basis mode fields");
 const PROVIDER_PERIODS = fields("periods expired_until_ms", {
   periods: arrayOf(fields("number start_ms end_ms unused_until_ms grants disclosures expired_ms indexed_until_ms")),
 });
-const INDEX_STATE = fields("index record_id event start_ms end_ms before_ms draw confirmed differing pending_height", {
+const INDEX_STATE = fields("index event start_ms end_ms before_ms draw confirmed differing pending_height", {
   index: fields("period until_ms root unopened"),
 });
 

@@ -46,7 +46,7 @@ def test_index_is_stored_with_recount_results(scenario: Scenario) -> None:
     )
     known = get_index(scenario.state, PROVIDER, period, until_ms)
     assert known is not None
-    assert (known.record_id, known.before_ms) == (first.record_id, 0)
+    assert known.before_ms == 0
     assert (known.confirmed, known.differing) == ((CONSUMER,), (THIRD_PARTY,))
     scenario.execute(time_ms=until_ms + DAY_MS)
     scenario.accept(index_record(scenario, root=fake_id("tree")))
