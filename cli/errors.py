@@ -10,6 +10,9 @@ from cli.output import CommandError, ExitCode, Output
 
 _FILE_REMEDY = "Check the path, its permissions and the free disk space."
 
+_EXIT_CODES = {"unconfirmed": ExitCode.UNCONFIRMED, "newer-version": ExitCode.NEWER_VERSION}
+"""The exit codes of the error codes that are verdicts."""
+
 
 def report_error(error: Exception, context: click.Context) -> NoReturn:
     """End a command with an error, which is printed as JSON if the command line asks for that."""
@@ -46,7 +49,7 @@ def to_command_error(error: Exception) -> CommandError:
         return CommandError(error.format_message(), _FILE_REMEDY)
     if isinstance(remedy := getattr(error, "remedy", None), str):
         code = getattr(error, "code", "")
-        exit_code = ExitCode.UNCONFIRMED if code == "unconfirmed" else ExitCode.COULD_NOT_RUN
+        exit_code = _EXIT_CODES.get(code, ExitCode.COULD_NOT_RUN)
         return CommandError(str(error), remedy, code=code, exit_code=exit_code)
     if isinstance(error, OSError):
         prefix = "" if error.filename is None else f"{error.filename}: "

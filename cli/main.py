@@ -17,6 +17,7 @@ EXIT_CODES = {
     "2": "usage error",
     "3": "could not run: an unreachable node, a refused request, an unreadable file",
     "4": "unconfirmed: incomplete, or possibly signed with former voters' keys",
+    "5": "newer: only a later version of Concordat can verify the ledger or proof",
 }
 
 SUMMARIES = {

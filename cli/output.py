@@ -71,6 +71,7 @@ class ExitCode(IntEnum):
     USAGE = 2
     COULD_NOT_RUN = 3
     UNCONFIRMED = 4
+    NEWER_VERSION = 5
 
 
 class CommandError(click.ClickException):
@@ -257,7 +258,7 @@ def format_option(command: Callable[..., Any]) -> Callable[..., Any]:
             try:
                 command(*arguments, output=output, **options)
             except SystemExit as error:
-                is_verdict = error.code in (ExitCode.VALID, ExitCode.FINDING, ExitCode.UNCONFIRMED)
+                is_verdict = error.code in set(ExitCode) - {ExitCode.USAGE, ExitCode.COULD_NOT_RUN}
                 if not (is_verdict and output.has_result):
                     raise
                 verdict = error

@@ -7,7 +7,7 @@ import click
 from cli import contexts
 from cli.output import CommandError, Output, console
 from common.click_types import ExistingFile
-from ledger.errors import LedgerError
+from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
 
 GenesisOption = click.option(
@@ -79,5 +79,7 @@ def read_genesis(path: Path) -> GenesisFile:
     """Read a genesis file, raising `CommandError` if it is invalid."""
     try:
         return parse_genesis_file(path.read_bytes())
+    except NewerVersion:
+        raise
     except LedgerError as error:
         raise CommandError(f"{path}: {error}", error.remedy) from None

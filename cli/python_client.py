@@ -15,6 +15,7 @@ from common.ca_bundle import load_ca_bundle
 from common.client import concordat_client
 from common.proxy import PROXY_REMEDY, describe_proxy_failure, select_proxy
 from common.tokens import read_token
+from ledger.errors import NewerVersion
 
 RETRY_PERIOD_S = 10.0
 """Shorter than the client's default, so that a mistyped URL is reported soon."""
@@ -59,6 +60,10 @@ def connect_python_client(
             yield client
     except httpx2.InvalidURL as error:
         raise CommandError(f"{url} is not a valid URL: {error}", "Use http://HOST:PORT.") from None
+    except concordat_client.NewerVersion as error:
+        raise CommandError(
+            error.message, NewerVersion.remedy, exit_code=ExitCode.NEWER_VERSION
+        ) from None
     except concordat_client.ConcordatError as error:
         is_unreachable = isinstance(error, concordat_client.NodeUnreachable)
         if is_unreachable and (message := describe_proxy_failure(url)):

@@ -30,6 +30,7 @@ from ledger.errors import (
     Malformed,
     NewerFormatVersion,
     OlderFormatVersion,
+    RulesNotInForce,
     WrongFileKind,
 )
 from ledger.quotas import GenerationalCache
@@ -164,18 +165,15 @@ class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 def encode(value: Any) -> bytes:
     """Return the canonical encoding of a Format, or of any value that can be a field of one.
 
-    A plain tuple must be homogeneous: only its first item is inspected to decide whether it
-    contains formats with appended fields.
+    A plain tuple that contains formats must start with one, or with None.
     """
     if type(value) in _STABLE_TYPES:
         return _ENCODER.encode(value)
     first = value
     while type(first) is tuple and first:
         first = first[0]
-    value_type = type(first)
-    return _ENCODER.encode(
-        value if value_type in _STABLE_TYPES or _is_stable(value_type) else _omit_defaults(value)
-    )
+    may_have_formats = first is None or isinstance(first, (msgspec.Struct, tuple))
+    return _ENCODER.encode(_omit_defaults(value) if may_have_formats else value)
 
 
 _STABLE_TYPES: set[type] = set()
@@ -269,6 +267,47 @@ def check_rules_version(value: Value, rules: int) -> Value:
     if type(value) not in _STABLE_TYPES and required_rules_version(value) > rules:
         raise Malformed(type(value).__name__, f"it needs rules {required_rules_version(value)}")
     return value
+
+
+def restrict_to_rules(value: Value, rules: int) -> Value:
+    """Return `value` with the fields of later rules versions reset to their defaults.
+
+    Call it before computing a hash or a commitment of something that another node will receive.
+
+    Raises:
+        RulesNotInForce: A union member or an enumeration value needs a later rules version.
+    """
+    if type(value) in _STABLE_TYPES:
+        return value
+    restricted: Value = _reset_later_fields(value, rules)
+    if (required := required_rules_version(restricted)) > rules:
+        raise RulesNotInForce(type(value).__name__, required=required, rules=rules)
+    return restricted
+
+
+def _reset_later_fields(value: Any, rules: int) -> Any:
+    if type(value) is tuple:
+        return tuple(_reset_later_fields(item, rules) for item in value)
+    if type(value) in _STABLE_TYPES or _is_stable(type(value)):
+        return value
+    names = value.__struct_fields__
+    fields = {name: _reset_later_fields(getattr(value, name), rules) for name in names}
+    later = _later_defaults(value)
+    for name, (since, default) in zip(names[len(names) - len(later) :], later, strict=True):
+        if since > rules:
+            fields[name] = default
+    return msgspec.structs.replace(value, **fields)
+
+
+def encode_for_peer(value: Any, rules: int) -> bytes:
+    """Encode a value so that every node which supports the rules version in force can read it.
+
+    Raises:
+        RulesNotInForce: See `restrict_to_rules`.
+    """
+    if type(value) in _STABLE_TYPES:
+        return _ENCODER.encode(value)
+    return encode(restrict_to_rules(value, rules))
 
 
 class Decoder(Generic[Value]):
@@ -416,6 +455,15 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
         raise NewerFormatVersion(what, f"format {declared}")
     if number is not None and 0 < int(number[1]) < int(known):
         raise OlderFormatVersion(what, declared)
+
+
+def find_unknown_members(data: bytes, file_type: type[msgspec.Struct]) -> UnknownFields | None:
+    """Return what a later version has added to a JSON file, or None if there is nothing."""
+    try:
+        unknown = UnknownFields(msgspec.json.decode(data), inspect.type_info(file_type))
+    except DECODE_ERRORS:
+        return None
+    return unknown if unknown.descriptions else None
 
 
 _Validator: TypeAlias = Callable[[Any], str | None]

@@ -4,6 +4,7 @@ Programming errors raise TypeError or ValueError instead, and a broken invariant
 AssertionError.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 
@@ -36,7 +37,14 @@ class InvalidText(Malformed):
     remedy = "Remove the character. If you cannot see it, type the text instead of pasting it."
 
 
-class NewerFormatVersion(Malformed):
+class NewerVersion(LedgerError):
+    """Data that only a later version of this software can verify. It may be valid or forged."""
+
+    code = "newer-version"
+    remedy = "Install a newer version of Concordat."
+
+
+class NewerFormatVersion(NewerVersion, Malformed):
     """Bytes that only a later version of this software can read.
 
     Args:
@@ -45,8 +53,6 @@ class NewerFormatVersion(Malformed):
     Attributes:
         known: The value without the unknown parts (`ledger.unknown_fields`), or None.
     """
-
-    remedy = "Install a newer version of Concordat."
 
     def __init__(self, what: str, unknown: str, *, known: Any = None) -> None:
         super().__init__(what, f"this version does not know its {unknown}")
@@ -60,6 +66,23 @@ class OlderFormatVersion(Malformed):
 
     def __init__(self, what: str, declared: object) -> None:
         super().__init__(what, f"it is from an older version of Concordat (format {declared})")
+
+
+def check_version(what: str, found: int, supported: int, error: Callable[..., Exception]) -> None:
+    """Refuse a local file or store unless it has the supported version of its format.
+
+    Args:
+        found: 0 if it has no version, because it was written before 0.5.0.
+        error: Builds the exception from a message and `remedy`. Its class must not be one that
+            callers treat as damage, which they repair or move away.
+    """
+    if found != supported:
+        is_newer = found > supported
+        raise error(
+            f"{what} is from {'a newer' if is_newer else 'an older'} version of Concordat: its "
+            f"format is {found}, and this version reads {supported}",
+            remedy=(NewerFormatVersion if is_newer else OlderFormatVersion).remedy,
+        )
 
 
 class WrongFileKind(Malformed):
@@ -111,3 +134,13 @@ class SignatureRuleViolated(LedgerError):
     """The installed cryptographic library failed the signature self-test."""
 
     remedy = "Do not run a node here: install the library versions of requirements.lock."
+
+
+class RulesNotInForce(ValueError):
+    """A programming error: the node tried to send a value that its peers cannot read yet."""
+
+    def __init__(self, what: str, *, required: int, rules: int) -> None:
+        super().__init__(
+            f"{what} was not sent: it needs rules version {required}, but {rules} is in force. "
+            "The sender must check `Node.rules` first; report this as a bug in Concordat."
+        )

@@ -18,6 +18,7 @@ authoritative.
 import base64
 import binascii
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Annotated, Literal, TypeVar
@@ -26,8 +27,14 @@ import msgspec
 from msgspec import Meta
 
 from ledger.checkpoints import Certificate
-from ledger.codec import Decoder, Format, check_file_kind
-from ledger.errors import BadSignature, ConflictingGenesis, Malformed, SignatureMissing
+from ledger.codec import Decoder, Format, check_file_kind, find_unknown_members
+from ledger.errors import (
+    BadSignature,
+    ConflictingGenesis,
+    Malformed,
+    NewerFormatVersion,
+    SignatureMissing,
+)
 from ledger.signatures import SigningKey, is_valid_signature
 from ledger.statements import enrolment_statement, genesis_statement
 from ledger.text_files import normalize_text
@@ -617,6 +624,11 @@ def parse_json_file(data: bytes, file_type: type[_Content], what: str) -> _Conte
         return msgspec.json.decode(data, type=file_type)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         check_file_kind(data, file_type, what=what)
+        unknown = find_unknown_members(data, file_type)
+        if unknown is not None and not unknown.has_unknown_value:
+            with suppress(msgspec.ValidationError):
+                msgspec.convert(unknown.known, file_type)
+                raise NewerFormatVersion(what, unknown.descriptions[0]) from None
         raise Malformed(what, str(error)) from None
 
 

@@ -27,13 +27,14 @@ from audit.proofs.format import (
     HexId,
     InvalidProof,
     JsonObject,
+    as_invalid_proof,
     decode_canonical_json,
     encode_canonical_json,
 )
 from contracts.consortium import check_genesis
 from ledger.anchors import Anchor
 from ledger.checkpoints import Checkpoint, Cosignature, are_conflicting
-from ledger.errors import LedgerError
+from ledger.errors import NewerFormatVersion
 from ledger.genesis import GenesisFile
 from ledger.types import Hash, Identifier, Natural, NodeId, Signature
 
@@ -45,7 +46,7 @@ ACCUSED_MAX = 2_048
 
 FORMAT: Literal["concordat/evidence/1"] = "concordat/evidence/1"
 
-EVIDENCE_PREFIX = b'{\n "format": "' + FORMAT.encode() + b'"'
+EVIDENCE_PREFIX = b'{\n "format": "concordat/evidence/'
 """The prefix of every evidence file."""
 
 _Path = Annotated[tuple[Hash, ...], Meta(max_length=66)]
@@ -277,15 +278,23 @@ def check_evidence(data: bytes, genesis: GenesisFile) -> VerifiedEvidence:
 
     Raises:
         InvalidProof: The file is malformed, or any of its accusations is invalid.
+        NewerVersion: Only a later version can tell.
     """
-    evidence = parse_evidence(data)
     try:
+        evidence = parse_evidence(data)
+    except NewerFormatVersion as newer:
+        if newer.known is not None:
+            _verify_evidence(newer.known, genesis)
+        raise
+    return _verify_evidence(evidence, genesis)
+
+
+def _verify_evidence(evidence: Evidence, genesis: GenesisFile) -> VerifiedEvidence:
+    with as_invalid_proof():
         genesis.check()
         ledgers = {file.ledger_id.hex(): file for file in genesis.lineage}
         genesis = ledgers.get(evidence.ledger_id, genesis)
         check_genesis(genesis.genesis)
-    except LedgerError as error:
-        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
     if evidence.ledger_id != genesis.ledger_id.hex():
         raise InvalidProof(
             "evidence",
@@ -314,10 +323,8 @@ def _verify_admissions(evidence: Evidence, genesis: GenesisFile) -> Signatories:
         )
     for part in evidence.admissions:
         node_id = bytes.fromhex(part.node_id)
-        try:
+        with as_invalid_proof():
             signatory = verify_admission(part.leaves, genesis).get(node_id)
-        except LedgerError as error:
-            raise InvalidProof(error.what, error.why) from None
         if signatory is None or node_id in signatories:
             raise InvalidProof("evidence", f"the admission for node {part.node_id} is invalid")
         signatories[node_id] = signatory

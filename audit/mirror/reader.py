@@ -21,7 +21,7 @@ from audit.verify.certificates import VoterHistory
 from audit.verify.resume import read_progress
 from audit.verify.verifier import LedgerSource
 from ledger.anchors import Anchor
-from ledger.errors import LedgerError, OlderFormatVersion
+from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
 from ledger.store_keys import state_key
 
@@ -30,6 +30,12 @@ class SourceUnconfirmed(MirrorError):
     """A source or a mirror is not signed by the voters of the trust anchor or their successors."""
 
     code = "unconfirmed"
+
+
+class SourceNewer(MirrorError):
+    """Only a later version of this software can verify a source."""
+
+    code = NewerVersion.code
 
 
 class Mirror:
@@ -109,7 +115,7 @@ def read_mirror_genesis(path: Path, ledger_id: bytes) -> GenesisFile:
     """Read a mirror's genesis file, which must be that of `ledger_id`. Raises MirrorError."""
     try:
         genesis = parse_genesis_file((path / "genesis.json").read_bytes())
-    except OlderFormatVersion as error:
+    except NewerVersion as error:
         raise MirrorError(f"the mirror in {path} cannot be used: {error}", error.remedy) from None
     except (FileNotFoundError, LedgerError) as error:
         raise MirrorDamaged(path, f"genesis.json cannot be read: {error}") from None

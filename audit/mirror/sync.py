@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from audit.evidence.forks import TruncatedLedger
-from audit.mirror.reader import SourceUnconfirmed, confirm_mirror, read_mirror_genesis
+from audit.mirror.reader import SourceNewer, SourceUnconfirmed, confirm_mirror, read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
@@ -43,7 +43,7 @@ from contracts.state_machine import find_attachment_error
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.checkpoints import Certificate, Checkpoint, parse_certificate
-from ledger.errors import Malformed
+from ledger.errors import Malformed, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
 from ledger.store_keys import KeyValueReader, prefix_end, read_leaf
@@ -115,6 +115,7 @@ def sync_mirror(
 
     Raises:
         SourceUnconfirmed: `anchor` does not confirm the source or the mirror.
+        SourceNewer: The source's ledger needs a later version. The mirror is unchanged.
         MirrorError: The source cannot be read or has another ledger, or the mirror is damaged.
     """
     if genesis is None:
@@ -129,6 +130,8 @@ def sync_mirror(
         raise
     except SourceUnreadable as error:
         raise MirrorError(str(error), error.remedy) from error
+    except NewerVersion as error:
+        raise SourceNewer(str(error), error.remedy) from None
     except leveldb.CorruptionError as error:
         raise MirrorDamaged(path, error) from None
 

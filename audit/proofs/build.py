@@ -90,7 +90,7 @@ from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
 from ledger.checkpoints import Certificate, parse_certificate, required_sets, signatures_needed
 from ledger.codec import encode
-from ledger.errors import LedgerError, Malformed
+from ledger.errors import LedgerError, Malformed, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import StateTree, UnflushedPageCache, open_latest_tree
@@ -814,7 +814,9 @@ class Prover:
         )
 
 
-def _invalid_proof_error(error: LedgerError) -> Unprovable:
+def _invalid_proof_error(error: LedgerError) -> LedgerError | Unprovable:
+    if isinstance(error, NewerVersion):
+        return error
     return Unprovable(f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY)
 
 
@@ -825,7 +827,7 @@ def _state_part(state: _State, key: bytes) -> StatePart:
         if proof.other is None
         else NeighbourLeafPart(proof.other.key_hash, proof.other.value_hash)
     )
-    return StatePart(state.get(key), b"".join(proof.siblings), other)
+    return StatePart(key, state.get(key), b"".join(proof.siblings), other)
 
 
 def _index_entries_part(access_list: AccessListProof) -> UsageIndexEntries:

@@ -62,24 +62,24 @@ def verify_bundle(
     record, line, receipt = certified.verify_item(statement.receipt, "exchange.receipts")
     header = certified.verify_header(statement.block)
     _require(0 <= statement.receipt.record.leaf_index - header.tree_size < header.record_count)
-    grant = certified.verify_grant(line.grant_id, statement.grant)
-    terms = _verify_terms(statement, certified, grant, line.version)
-    certified.verify_state(dataset_key(terms.provider, terms.dataset), statement.dataset)
-    dataset = get_dataset(certified, terms.provider, terms.dataset)
-    assert dataset is not None, "the dataset of a grant exists"
 
     def verify_follow_up(part: ItemPart | None, kind: str) -> Any:
         if part is None:
             return None
         _, follow_up_line, item = certified.verify_item(part, kind)
         named = (follow_up_line.grant_id, item.receipt_record, item.exchange_id)
-        _require(named == (grant.grant_id, record.record_id, receipt.exchange_id))
+        _require(named == (line.grant_id, record.record_id, receipt.exchange_id))
         return item
 
     ack = verify_follow_up(statement.acknowledgement, "exchange.acknowledgements")
     _require(not ack or ack == build_acknowledgement(receipt, record.record_id, ack.outcome_record))
     void = verify_follow_up(statement.void, "exchange.voids")
-    write = _verify_outcome(statement, certified, (grant.grant_id, receipt.exchange_id), ack)
+    write = _verify_outcome(statement, certified, (line.grant_id, receipt.exchange_id), ack)
+    grant = certified.verify_grant(line.grant_id, statement.grant)
+    terms = _verify_terms(statement, certified, grant, line.version)
+    certified.verify_state(dataset_key(terms.provider, terms.dataset), statement.dataset)
+    dataset = get_dataset(certified, terms.provider, terms.dataset)
+    assert dataset is not None, "the dataset of a grant exists"
     if signed := statement.request_signature:
         _verify_request_signature(signed, record.header.ledger_id, grant, line.version, receipt)
     first_ledger_id, response = certified.first_ledger_id, (write or receipt).response

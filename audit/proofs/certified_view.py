@@ -1,6 +1,7 @@
 """Verifies the records, items and state values from which every kind of statement is composed."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from audit.proofs.format import BlockPart, InvalidProof, ItemPart, RecordPart, StatePart
@@ -8,10 +9,12 @@ from audit.proofs.trust import verify_state_value
 from contracts.exchanges import parse_item
 from contracts.grants import Grant, parse_grant
 from contracts.ledger_reader import ITEM_TYPES, get_lines
+from contracts.registry import CONTRACTS
 from contracts.state import grant_key
 from ledger.blocks import BlockHeader, parse_block_header
 from ledger.checkpoints import Checkpoint
-from ledger.errors import BadSignature
+from ledger.codec import parse_known_fields
+from ledger.errors import BadSignature, NewerFormatVersion, NewerVersion
 from ledger.proofs import check_inclusion
 from ledger.records import Record, parse_leaf
 from ledger.signatures import is_valid_signature
@@ -78,7 +81,7 @@ class CertifiedView:
 
     def verify_header(self, part: BlockPart) -> BlockHeader:
         """Verify that a block header is in the tree, and return it."""
-        header = parse_block_header(part.header)
+        header = parse_known_fields(parse_block_header, part.header)
         check_inclusion(
             leaf_hash=leaf_hash(part.header),
             leaf_index=LeafIndex(header.tree_size + header.record_count),
@@ -86,7 +89,18 @@ class CertifiedView:
             proof=hashes_of(part.path),
             root=self.checkpoint.root,
         )
-        return header
+        return parse_block_header(part.header)  # only a certified header counts as newer
+
+    def verify_part(self, part: RecordPart | BlockPart | StatePart) -> None:
+        """Verify that a part is certified, even if this version cannot read it."""
+        with suppress(NewerVersion):
+            match part:
+                case RecordPart():
+                    self.verify_record(part)
+                case BlockPart():
+                    self.verify_header(part)
+                case StatePart():
+                    self.verify_state(part.key, part)
 
     def verify_state(self, key: bytes, part: StatePart) -> bytes | None:
         """Verify a state proof, and return the value, or None if it proves that `key` is absent."""
@@ -127,4 +141,6 @@ def verify_signed_inclusion(
         raise BadSignature("record", f"{record.header.department} did not sign it")
     if record.header.ledger_id not in ledger_ids:
         raise InvalidProof("record", "it belongs to a different ledger")
+    if record.header.kind not in CONTRACTS:
+        raise NewerFormatVersion("record", f"kind {record.header.kind}")
     return record

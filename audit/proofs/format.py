@@ -3,19 +3,27 @@
 Ids are lower-case hexadecimal, all other bytes are base64, and integers are decimal. A file is
 accepted only if re-encoding its content reproduces it exactly, so a change to whitespace, member
 order or unused base64 bits is detected. `audit.proofs.verify` interprets the content.
+
+A later version can add members and kinds of statement. It never changes `ProofEnvelope`,
+`RecordPart`, `BlockPart` or `StatePart`, so this version can verify those in any proof.
 """
 
-from typing import Annotated, Literal, TypeAlias, TypeVar
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Meta
+from msgspec.inspect import type_info
 
 from contracts.exchanges import ActorKind
 from ledger.checkpoints import SIGNERS_MAX
-from ledger.codec import check_file_kind
-from ledger.errors import LedgerError, NewerFormatVersion
+from ledger.codec import DECODE_ERRORS, check_file_kind, find_unknown_members
+from ledger.errors import LedgerError, NewerFormatVersion, NewerVersion
 from ledger.state_tree import DEPTH_MAX
 from ledger.types import HASH_BYTES, Hash, Identifier, Natural, PublicKey, Signature
+from ledger.unknown_fields import UnknownFields
 
 PROOF_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a proof file."""
@@ -42,6 +50,17 @@ class InvalidProof(LedgerError):
             "Do not rely on this file. Request another proof, preferably from another "
             "department's node."
         )
+
+
+@contextmanager
+def as_invalid_proof() -> Iterator[None]:
+    """Report any `LedgerError` as `InvalidProof`, unless it asks for a newer version."""
+    try:
+        yield
+    except NewerVersion:
+        raise
+    except LedgerError as error:
+        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
 
 
 class JsonObject(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -106,10 +125,12 @@ class StatePart(JsonObject, frozen=True):
     """A state value with its state proof (`ledger.state_tree`).
 
     Attributes:
+        key: The state key. It must be the one that the statement calls for.
         value: The value, or null if the key is absent.
         siblings: The concatenated sibling hashes, from the root downwards.
     """
 
+    key: bytes
     value: bytes | None
     siblings: Siblings
     other: NeighbourLeafPart | None
@@ -468,8 +489,56 @@ class Proof(JsonObject, frozen=True):
 
 
 def parse_proof(data: bytes) -> Proof:
-    """Parse a proof file without verifying it. Raises InvalidProof if it is malformed."""
+    """Parse a proof file without verifying it. Raises InvalidProof or NewerFormatVersion."""
     return decode_canonical_json(data, Proof, what="proof file", bytes_max=PROOF_BYTES_MAX)
+
+
+@dataclass(frozen=True, slots=True)
+class ProofEnvelope:
+    """What any version can verify in a proof file of any version.
+
+    Attributes:
+        parts: The records, block headers and state values anywhere in the statement.
+    """
+
+    ledger_id: str
+    certificate: CertificatePart
+    block: BlockPart
+    parts: tuple[RecordPart | BlockPart | StatePart, ...]
+
+
+def parse_envelope(data: bytes) -> ProofEnvelope:
+    """Parse a proof file, and ignore everything that a later version may change.
+
+    Raises:
+        InvalidProof: The envelope or one of the parts is malformed.
+    """
+    try:
+        content = msgspec.json.decode(data, type=dict[str, Any])
+        return ProofEnvelope(
+            ledger_id=_convert_known(content.get("ledger_id"), HexId),
+            certificate=_convert_known(content.get("certificate"), CertificatePart),
+            block=_convert_known(content.get("block"), BlockPart),
+            parts=tuple(_find_parts(content.get("statement"))),
+        )
+    except DECODE_ERRORS as error:
+        raise InvalidProof("proof file", str(error)) from None
+
+
+def _convert_known(value: Any, value_type: Any) -> Any:
+    return msgspec.convert(UnknownFields(value, type_info(value_type)).known, value_type)
+
+
+def _find_parts(value: Any) -> Iterator[RecordPart | BlockPart | StatePart]:
+    """Yield the parts in a JSON value, which are recognized by the names of their members."""
+    if isinstance(value, dict):
+        for part_type in (RecordPart, BlockPart, StatePart):
+            if value.keys() >= set(part_type.__struct_fields__):
+                yield _convert_known(value, part_type)
+        value = list(value.values())
+    if isinstance(value, list):
+        for item in value:
+            yield from _find_parts(item)
 
 
 _File = TypeVar("_File", bound=JsonObject)
@@ -485,6 +554,8 @@ def decode_canonical_json(
 
     Raises:
         InvalidProof: The file is longer than `bytes_max`, malformed or not canonical.
+        NewerFormatVersion: It has something that a later version may have added. If that is only
+            members, the error's `known` is the rest of the file.
     """
     if len(data) > bytes_max:
         raise InvalidProof(what, f"{len(data)} bytes, at most {bytes_max} are allowed")
@@ -492,17 +563,30 @@ def decode_canonical_json(
     try:
         # Without the final line feed, a file that ends inside a string is reported as truncated.
         content = msgspec.json.decode(data.removesuffix(b"\n"), type=file_type)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        try:
-            check_file_kind(data, file_type, what=what)
-        except NewerFormatVersion as later:
-            raise InvalidProof(what, later.why, remedy=later.remedy) from None
+    except DECODE_ERRORS as error:
+        _check_not_newer(data, file_type, what=what)
         raise InvalidProof(what, str(error), remedy=remedy) from None
     if encode_canonical_json(content) != data:
         raise InvalidProof(what, "it is not canonically encoded", remedy=remedy)
     return content
 
 
-def encode_canonical_json(content: JsonObject) -> bytes:
+def _check_not_newer(data: bytes, file_type: type[JsonObject], *, what: str) -> None:
+    check_file_kind(data, file_type, what=what)
+    unknown = find_unknown_members(data, file_type)
+    if unknown is None:
+        return
+    untyped = msgspec.json.decode(data)
+    is_other_kind = untyped.get("format") != unknown.known.get("format")
+    if is_other_kind or encode_canonical_json(untyped) != data:
+        return
+    known = None
+    if not unknown.has_unknown_value:
+        rest = encode_canonical_json(unknown.known)
+        known = decode_canonical_json(rest, file_type, what=what, bytes_max=len(rest))
+    raise NewerFormatVersion(what, unknown.descriptions[0], known=known) from None
+
+
+def encode_canonical_json(content: JsonObject | dict[str, Any]) -> bytes:
     """Encode a file as canonical JSON."""
     return msgspec.json.format(msgspec.json.encode(content), indent=1) + b"\n"

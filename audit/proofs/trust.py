@@ -20,6 +20,7 @@ from audit.proofs.format import (
     InvalidProof,
     StatePart,
     VoterChain,
+    as_invalid_proof,
     decode_canonical_json,
 )
 from contracts.consortium import check_genesis, parse_node
@@ -33,6 +34,7 @@ from ledger.checkpoints import (
     check_certificate,
     required_sets,
 )
+from ledger.codec import parse_known_fields
 from ledger.errors import CertificateRefused, LedgerError, ProofMismatch
 from ledger.genesis import GenesisFile
 from ledger.proofs import check_consistency, check_inclusion
@@ -112,11 +114,9 @@ class TrustRoot:
             trusted: Further anchors of this ledger, such as a saved checkpoint.
             ledger: A source of leaves from which to prove prefixes. It need not be trusted.
         """
-        try:
+        with as_invalid_proof():
             genesis.check()
             check_genesis(genesis.genesis)
-        except LedgerError as error:
-            raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
         self.genesis = genesis
         self._voter_history = [(0, VoterSets(genesis.genesis.voters))]
         self._departments: dict[NodeId, str] = {
@@ -225,7 +225,7 @@ class TrustRoot:
         )
         if parsed.ledger_id != self.genesis.ledger_id.hex():
             raise InvalidProof("voter chain", "it belongs to a different ledger")
-        try:
+        with as_invalid_proof():
             for change in parsed.changes:
                 block = self.verify_block(change.certificate, change.block)
                 height, previous_voters = self._voter_history[-1]
@@ -239,12 +239,10 @@ class TrustRoot:
                     )
                     if value is None:
                         raise InvalidProof("voter chain", f"there is no node {part.node_id}")
-                    node_state = parse_node(value)
+                    node_state = parse_known_fields(parse_node, value)
                     self._departments.setdefault(bytes.fromhex(part.node_id), node_state.department)
                 self._voter_history.append((block.header.height, block.header.voters))
             end = self.verify_block(parsed.anchor.certificate, parsed.anchor.block)
-        except LedgerError as error:
-            raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
         height, voters = self._voter_history[-1]
         if end.header.height < height or end.header.voters != voters:
             raise InvalidProof("voter chain", "its changes do not lead to its anchor")
@@ -270,8 +268,11 @@ class TrustRoot:
         return Certificate.of(checkpoint, cosignatures)
 
     def _verify_header(self, block: BlockPart, certificate: Certificate) -> BlockHeader:
-        """Verify that the header is the certified tree's last leaf, and parse it."""
-        header = parse_block_header(block.header)
+        """Verify that the header is the certified tree's last leaf, and parse it.
+
+        Its fields mean the same in every version, so the voters can be followed in any ledger.
+        """
+        header = parse_known_fields(parse_block_header, block.header)
         size = certificate.tree_size
         if (
             header.ledger_id != self.genesis.ledger_id
@@ -296,6 +297,8 @@ def verify_state_value(header: BlockHeader, key: bytes, part: StatePart) -> byte
     Raises:
         LedgerError: The proof does not lead to the block's state root.
     """
+    if part.key != key:
+        raise InvalidProof("state proof", "it is about another key")
     other = (
         None if part.other is None else NeighbourLeaf(part.other.key_hash, part.other.value_hash)
     )

@@ -8,6 +8,10 @@
     6  statement    its records hash to the tree root, and its state values to the state root
     7  anchor       the checkpoint is confirmed by the trust anchors (`ledger.anchors`)
 
+A proof with something that only a later version can read is neither valid nor invalid, but *newer*.
+That is reported last: steps 1 to 5 and 7 apply to every proof, and so does step 6 to every record,
+block header and state value in it. A forgery of those is therefore still invalid.
+
 The authors' signatures on records are verified too. The voters are trusted on two points: that a
 key belonged to its department, and that the contracts accepted a record. `concordat audit verify`
 checks both from the whole ledger.
@@ -17,7 +21,9 @@ such as a request that only the provider's receipt mentions, therefore names who
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -36,14 +42,17 @@ from audit.proofs.format import (
     InvalidProof,
     OmissionStatement,
     Proof,
+    ProofEnvelope,
     ReceiptsStatement,
     ReceiptStatement,
     RecordPart,
     RecordStatement,
+    as_invalid_proof,
+    parse_envelope,
     parse_proof,
 )
 from audit.proofs.omission import check_covered, check_omitted
-from audit.proofs.trust import TrustRoot, UnconfirmedProof
+from audit.proofs.trust import CertifiedBlock, TrustRoot
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant
@@ -56,9 +65,10 @@ from contracts.text_formatting import format_count
 from contracts.usage_index import parse_index
 from contracts.vocabularies import explain_term
 from ledger.anchors import Anchor
+from ledger.blocks import parse_block_header
 from ledger.checkpoints import Checkpoint, certificate_from_note
 from ledger.codec import Decoder
-from ledger.errors import LedgerError
+from ledger.errors import NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
 from ledger.store_keys import KeyValueReader
@@ -120,8 +130,29 @@ def check_proof(
     Raises:
         UnconfirmedProof: Former voters signed the file, which may be genuine or forged.
         InvalidProof: The file does not prove its statement.
+        NewerVersion: Only a later version can tell.
     """
-    proof = parse_proof(data)
+    load_trust = partial(_load_trust, genesis, voters, trusted, ledger)
+    try:
+        proof = parse_proof(data)
+        return _verify_proof(proof, load_trust(proof), content)
+    except NewerFormatVersion as newer:
+        if isinstance(newer.known, Proof):
+            with suppress(NewerVersion):
+                _verify_proof(newer.known, load_trust(newer.known), content)
+        envelope = parse_envelope(data)
+        _verify_envelope(envelope, load_trust(envelope))
+        raise newer from None
+
+
+def _load_trust(
+    genesis: GenesisFile,
+    voters: bytes | None,
+    trusted: Sequence[Anchor],
+    ledger: KeyValueReader | None,
+    proof: Proof | ProofEnvelope,
+) -> TrustRoot:
+    """Return the trust root of the ledger that a proof is about, which may be a predecessor."""
     for predecessor, successor in pairwise(genesis.lineage):
         if proof.ledger_id == predecessor.ledger_id.hex():
             if proof.certificate.height > successor.genesis.height:
@@ -134,13 +165,7 @@ def check_proof(
             TrustRoot(genesis)
             genesis, trusted = predecessor, [get_final_anchor(successor)]
             break
-    trust = TrustRoot(genesis, voters, trusted=trusted, ledger=ledger)
-    try:
-        return _verify_proof(proof, trust, content)
-    except UnconfirmedProof:
-        raise
-    except LedgerError as error:
-        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
+    return TrustRoot(genesis, voters, trusted=trusted, ledger=ledger)
 
 
 def get_final_anchor(successor: GenesisFile) -> Anchor:
@@ -150,26 +175,41 @@ def get_final_anchor(successor: GenesisFile) -> Anchor:
     return Anchor(continues.certificate.checkpoint, None, successor.genesis.created_ms)
 
 
-def _verify_proof(proof: Proof, trust: TrustRoot, content: ContentReader | None) -> VerifiedProof:
-    genesis = trust.genesis
-    if proof.ledger_id != genesis.ledger_id.hex():
+def _verify_block(
+    proof: Proof | ProofEnvelope, trust: TrustRoot
+) -> tuple[CertifiedBlock, CertifiedView]:
+    if proof.ledger_id != trust.genesis.ledger_id.hex():
         raise InvalidProof(
             "proof file",
             "it is about a ledger that does not belong to this genesis file",
             remedy="Use that ledger's genesis file, and confirm its fingerprint.",
         )
     block = trust.verify_block(proof.certificate, proof.block)
-    certificate = block.certificate
-    certified = CertifiedView(
-        certificate.checkpoint,
+    return block, CertifiedView(
+        block.certificate.checkpoint,
         block.header,
         trust.genesis.ledger_ids,
-        signed_ms=1_000 * certificate.median_s,
+        signed_ms=1_000 * block.certificate.median_s,
     )
-    if isinstance(proof.statement, BundleStatement):
-        sentences, facts = verify_bundle(proof.statement, certified, content)
-    else:
-        sentences, facts = _VERIFIERS[type(proof.statement)](proof.statement, certified)
+
+
+def _verify_envelope(envelope: ProofEnvelope, trust: TrustRoot) -> None:
+    with as_invalid_proof():
+        _, certified = _verify_block(envelope, trust)
+        for part in envelope.parts:
+            certified.verify_part(part)
+    trust.confirm(certified.checkpoint)
+
+
+def _verify_proof(proof: Proof, trust: TrustRoot, content: ContentReader | None) -> VerifiedProof:
+    with as_invalid_proof():
+        block, certified = _verify_block(proof, trust)
+        parse_block_header(proof.block.header)  # its version says whether we can read the rest
+        if isinstance(proof.statement, BundleStatement):
+            sentences, facts = verify_bundle(proof.statement, certified, content)
+        else:
+            sentences, facts = _VERIFIERS[type(proof.statement)](proof.statement, certified)
+    genesis, certificate = trust.genesis, block.certificate
     return VerifiedProof(
         ledger_id=genesis.ledger_id,
         fingerprint=genesis.fingerprint,
@@ -193,8 +233,9 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
     Raises:
         UnconfirmedProof: Former voters signed the file, which may be genuine or forged.
         InvalidProof: The file does not prove that the record is in the ledger.
+        NewerVersion: Only a later version can read the record.
     """
-    try:
+    with as_invalid_proof():
         proof = parse_tlog_proof(data)
         if proof.extra is None:
             raise InvalidProof("tlog-proof", "it does not contain the record's leaf as `extra`")
@@ -206,8 +247,6 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
         sentences, facts = _verify_and_describe_record(
             certificate.checkpoint, part, trust.genesis.ledger_ids
         )
-    except LedgerError as error:
-        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
     return VerifiedProof(
         ledger_id=trust.genesis.ledger_id,
         fingerprint=trust.genesis.fingerprint,

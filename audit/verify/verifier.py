@@ -16,7 +16,7 @@ genesis. The audit continues after a finding unless later results would be meani
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, pairwise
@@ -35,16 +35,28 @@ from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, TREE_HEAD, Pro
 from audit.verify.segment_reader import audit_segments
 from audit.verify.segments import Leaf, SegmentSubmitter, audit_inline, parse_verified_leaves
 from audit.verify.spill import ScratchStore, ScratchTable
-from contracts.consortium import check_genesis, get_node, next_config_change
+from contracts.consortium import (
+    RULES_SUPPORTED,
+    check_genesis,
+    get_next_rules,
+    get_node,
+    next_config_change,
+)
 from contracts.state_machine import Candidate, successor_tip, tip_after
 from contracts.successor_ledger import check_predecessor_end
 from ledger import store_keys
 from ledger.anchors import Anchor
-from ledger.blocks import ENTRY_RECORDS_MAX, BlockHeader, ConfigChange
+from ledger.blocks import (
+    ENTRY_BYTES_MAX,
+    ENTRY_RECORDS_MAX,
+    BlockHeader,
+    ConfigChange,
+    parse_any_leaf,
+)
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, is_valid_cosignature
-from ledger.errors import LedgerError, Malformed
+from ledger.errors import LedgerError, Malformed, NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
-from ledger.records import Record
+from ledger.records import Record, parse_leaf
 from ledger.state_tree import unflushed_pages
 from ledger.store_keys import prefix_end
 from ledger.timestamps import format_time
@@ -84,6 +96,9 @@ _DERIVED_PREFIXES = (
     store_keys.RECORD,
     store_keys.TILE,
 )
+
+BLOCK_BYTES_MAX = 2 * ENTRY_BYTES_MAX
+"""More than the leaves and attachments of any block, which are in memory until its header."""
 
 
 class SourceUnreadable(Exception):
@@ -250,27 +265,30 @@ class Verifier:
         Returns:
             The tree size after the last complete block. Earlier leaves are not read again.
         """
-        with suppress(_Abort):
+        with self._stopping_early():
             self._start()
             self._audit_blocks(stop)
             self._flush()
         return self._tip.tree_size
 
     def run(self) -> AuditResult:
-        """Run all steps in order."""
+        """Run all steps in order.
+
+        Raises:
+            NewerVersion: The ledger has no finding up to a block that needs a later version.
+        """
         try:
-            self._start()
-            self._audit_ledger()
-            if self._source.is_full_store and self._level == "full":
-                self._audit_store()
-                self._audit_raft_log()
-            self._audit_certificates()
-            self._audit_consistency()
-            self.result.is_finished = True
-            if self._is_incremental and self.result.is_valid:
-                self._flush()
-        except _Abort:
-            pass
+            with self._stopping_early():
+                self._start()
+                self._audit_ledger()
+                if self._source.is_full_store and self._level == "full":
+                    self._audit_store()
+                    self._audit_raft_log()
+                self._audit_certificates()
+                self._audit_consistency()
+                self.result.is_finished = True
+                if self._is_incremental and self.result.is_valid:
+                    self._flush()
         except SourceUnreadable as error:
             if self._is_incremental:
                 raise
@@ -279,6 +297,17 @@ class Verifier:
         for step in self.result.failed_steps:
             self.result.steps.pop(step, None)
         return self.result
+
+    @contextmanager
+    def _stopping_early(self) -> Iterator[None]:
+        """End the audit with its findings so far. Newer data never hides them."""
+        try:
+            yield
+        except _Abort:
+            pass
+        except NewerVersion:
+            if not self.result.findings:
+                raise
 
     def _add_finding(self, code: str, location: str, detail: str, *, step: str = "") -> None:
         finding = Finding(code, location, detail)
@@ -301,6 +330,8 @@ class Verifier:
             self._genesis.check()
             for file in self._genesis.lineage:
                 check_genesis(file.genesis)
+        except NewerVersion:
+            raise
         except LedgerError as error:
             self._add_finding("genesis-invalid", "genesis", str(error))
             raise _Abort from None
@@ -349,8 +380,11 @@ class Verifier:
             attachments=check_records,
         )
         block: list[Leaf] = []
+        block_bytes = 0
         for segment, result in segments:
             for leaf in parse_verified_leaves(segment, result):
+                if leaf.parsed is None:
+                    self._check_not_newer(leaf.data)
                 if leaf.finding is not None:
                     self._add_finding(
                         leaf.finding.code, leaf.finding.location, leaf.finding.detail, step="leaves"
@@ -358,18 +392,35 @@ class Verifier:
                 if leaf.parsed is None:
                     raise _Abort
                 block.append(leaf)
-                if len(block) > ENTRY_RECORDS_MAX + 1:
-                    detail = f"more than {ENTRY_RECORDS_MAX} records have no block header"
+                block_bytes += len(leaf.data)
+                if not isinstance(leaf.parsed, BlockHeader):
+                    block_bytes += len(leaf.parsed.attached or b"")
+                if len(block) > ENTRY_RECORDS_MAX + 1 or block_bytes > BLOCK_BYTES_MAX:
+                    detail = f"{len(block)} records of {block_bytes} bytes have no block header"
                     self._add_finding("incomplete-block", f"leaf {self._tip.tree_size}", detail)
                     raise _Abort
                 if isinstance(leaf.parsed, BlockHeader):
                     self._audit_block(block, leaf.parsed)
-                    block = []
+                    block, block_bytes = [], 0
                     tables = (self._replay, self._tree_heads, self._missing)
                     if any(table.is_full for table in tables):
                         self._flush()
             self._report_progress("ledger", segment.first + len(segment.leaves))
         return block
+
+    def _check_not_newer(self, leaf: bytes) -> None:
+        """Raise NewerFormatVersion if later rules may explain a leaf that cannot be parsed."""
+        if self._level == "full":  # the other levels have no state
+            upgrade = get_next_rules(self._replay.view())
+            if upgrade is None or upgrade.number <= RULES_SUPPORTED:
+                return
+        try:
+            if not isinstance(parse_any_leaf(leaf), BlockHeader):
+                parse_leaf(leaf)
+        except NewerFormatVersion:
+            raise
+        except Malformed:
+            return
 
     def _audit_ledger(self) -> None:
         if block := self._audit_blocks(None):

@@ -11,7 +11,7 @@ import click
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.proofs.build import Prover
 from audit.proofs.bundle import ContentReader
-from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_proof
+from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_envelope
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
@@ -38,6 +38,7 @@ from cli.proof_files import (
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
+from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
 from ledger.store_keys import KeyValueReader
@@ -101,6 +102,7 @@ def check(
     hand: --voters or --ledger, and the one that `login` or an audit saved. Without any, the
     anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
     invalid or its content does not match. An access log that may lack a lookup is unconfirmed.
+    Exits with 5 if only a newer version of Concordat can tell. Until then, do not rely on FILE.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -130,7 +132,7 @@ def check(
             raise click.UsageError("--content, --body and --extract apply only to a bundle")
         if body_path and isinstance(verified, VerifiedProof):
             verified = verify_body(verified, body_path)
-    except (InvalidProof, UnconfirmedProof) as error:
+    except (InvalidProof, UnconfirmedProof, NewerVersion) as error:
         _reject(file, error, output)
     if isinstance(verified, VerifiedEvidence):
         output.result(_as_json(file, verified), partial(print_evidence, verified))
@@ -150,10 +152,13 @@ def check(
         raise SystemExit(ExitCode.UNCONFIRMED)
 
 
-def _reject(file: Path, error: InvalidProof | UnconfirmedProof, output: Output) -> NoReturn:
+def _reject(file: Path, error: LedgerError, output: Output) -> NoReturn:
     verdict, text, exit_code = "invalid", "proves nothing", ExitCode.FINDING
     if isinstance(error, UnconfirmedProof):
         verdict, text, exit_code = "unconfirmed", "is unconfirmed", ExitCode.UNCONFIRMED
+    elif isinstance(error, NewerVersion):
+        verdict, exit_code = "newer", ExitCode.NEWER_VERSION
+        text = "was not verified, because it seems to be from a newer version"
     if output.is_table:
         raise CommandError(f"{file} {text}: {error}", error.remedy, exit_code=exit_code) from None
     reasons = {"why": str(error), "remedy": error.remedy}
@@ -166,7 +171,10 @@ def _find_voter_chain(
 ) -> bytes | None:
     """Return the chain of `ledger`, or else the saved chain of the ledger that a file is about."""
     for file in genesis.lineage[:-1]:
-        if data.startswith(_PROOF_PREFIX) and parse_proof(data).ledger_id == file.ledger_id.hex():
+        if (
+            data.startswith(_PROOF_PREFIX)
+            and parse_envelope(data).ledger_id == file.ledger_id.hex()
+        ):
             return store.load_chain(file.ledger_id)
     if ledger is None:
         return store.load_chain(genesis.ledger_id)
@@ -187,6 +195,7 @@ def check_file(
     Raises:
         InvalidProof: The file is invalid or is not a proof.
         UnconfirmedProof: Former voters signed the proof.
+        NewerVersion: Only a later version can tell.
     """
     if data.startswith(FIRST_LINE.encode()):
         return check_tlog_proof(data, TrustRoot(genesis, voters, trusted=trusted, ledger=ledger))

@@ -7,7 +7,7 @@ from audit.sources.loader import open_ledger
 from audit.verify.verifier import LedgerSource
 from cli.client import load_credentials
 from cli.output import CommandError, ExitCode
-from ledger.errors import LedgerError
+from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile
 
 
@@ -29,6 +29,8 @@ def open_target(
     try:
         with open_ledger(target, load_credentials(target, token), genesis=genesis) as source:
             yield source
+    except NewerVersion:
+        raise
     except LedgerError as error:
         raise CommandError(
             f"{target}: {error}",

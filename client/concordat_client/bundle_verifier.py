@@ -35,7 +35,7 @@ def verify_bundle(block: CertifiedBlock, statement: Any) -> dict[str, Any]:
 
 
 class _BundleVerifier:
-    """Verifies the receipt with its block and grant, and then the other parts against them."""
+    """Verifies the receipt and its replies, then the grant, and then the rest against them."""
 
     def __init__(self, block: CertifiedBlock, statement: Any) -> None:
         self._block = block
@@ -46,6 +46,9 @@ class _BundleVerifier:
         self._header = block.verify_header(statement["block"])
         position = self._record["leaf_index"] - self._header["tree_size"]
         _require(0 <= position < self._header["record_count"])
+        self._acknowledgement = self._verify_acknowledgement()
+        self._void = self._verify_follow_up(statement["void"], "exchange.voids", formats.VOID)
+        self._write = self._verify_outcome(self._acknowledgement)
         grant_id = self._line["grant_id"].hex()
         self._grant = block.verify_grant({"grant_id": grant_id, "state": statement["grant"]})
 
@@ -54,9 +57,7 @@ class _BundleVerifier:
         key = f"dataset/{terms['provider']}/{terms['dataset']}".encode()
         dataset = unpack(self._block.verify_state(key, self._statement["dataset"]), formats.DATASET)
         is_reported = dataset["offer"]["delivery"] == "external"
-        acknowledgement = self._verify_acknowledgement()
-        void = self._verify_follow_up(self._statement["void"], "exchange.voids", formats.VOID)
-        write = self._verify_outcome(acknowledgement)
+        acknowledgement, void, write = self._acknowledgement, self._void, self._write
         response = (write or self._receipt)["response"]
         return {
             **_select(self._receipt, "exchange_id", "application", "rows"),

@@ -1,17 +1,18 @@
 """Verifies the records, items and state values from which every kind of statement is composed."""
 
+from contextlib import suppress
 from typing import Any
 
 from . import formats
-from .encoding import Validator, unpack
-from .errors import InvalidProof
+from .encoding import Validator, ignore_unknown, unpack
+from .errors import InvalidProof, NewerVersion
 from .hashing import is_valid_signature, verify_inclusion
-from .trust import Checkpoint, TrustRoot, verify_state_value
+from .trust import Checkpoint, TrustRoot, parse_known_header, verify_state_value
 
 
-def verify_record_signature(leaf: bytes, *ledger_ids: bytes) -> dict[str, Any]:
+def verify_record_signature(leaf: bytes, *ledger_ids: bytes, strict: bool = True) -> dict[str, Any]:
     """Parse a record leaf, and verify that its author signed it for one of these ledgers."""
-    record = formats.parse_record(leaf)
+    record = formats.parse_record(leaf, strict=strict)
     message = b"concordat/record/v1\x00" + record["ledger_id"] + record["header"]
     if record["ledger_id"] not in ledger_ids:
         raise InvalidProof("a record belongs to another ledger")
@@ -51,11 +52,29 @@ class CertifiedBlock:
 
     def verify_header(self, part: Any) -> Any:
         """Verify that a block header is in the tree, and return it."""
-        header = unpack(part["header"], formats.BLOCK_HEADER, bytes_max=8192)
+        header = parse_known_header(part["header"])
         index = header["tree_size"] + header["record_count"]
         size, root = self._checkpoint.tree_size, self._checkpoint.root
         verify_inclusion(part["header"], index, size, part["path"], root)
-        return header
+        return unpack(part["header"], formats.BLOCK_HEADER)  # only a certified one counts as newer
+
+    def verify_parts(self, value: Any) -> None:
+        """Verify the records, block headers and state values anywhere in a JSON value.
+
+        They are recognized by the names of their members, which no later version changes.
+        """
+        if isinstance(value, dict):
+            with suppress(NewerVersion):
+                if value.keys() >= {"leaf", "leaf_index", "path"}:
+                    self.verify_record(ignore_unknown(formats.RECORD_PART, value))
+                elif value.keys() >= {"header", "path"}:
+                    self.verify_header(ignore_unknown(formats.BLOCK_PART, value))
+                elif value.keys() >= {"key", "value", "siblings", "other"} and value["value"]:
+                    part = ignore_unknown(formats.STATE_PART, value)
+                    self.verify_state(part["key"], part)
+            value = list(value.values())
+        for item in value if isinstance(value, list) else ():
+            self.verify_parts(item)
 
     def verify_state(self, key: bytes, part: Any) -> bytes:
         """Verify a state proof, and return the value at `key`, which must exist."""

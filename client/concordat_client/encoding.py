@@ -5,6 +5,9 @@ A `Validator` checks the type and bounds of a decoded value and returns the pars
 
     pair = fields(count=natural, hashes=array(HASH, maximum=63))
     unpack(data, pair)  ->  {"count": 5, "hashes": [b"…", b"…"]}
+
+A validator raises `UnknownData` instead if the value is valid except for a field, member or value
+that a later version may have added (part 1 of formats.md).
 """
 
 import base64
@@ -12,15 +15,18 @@ import codecs
 import json
 import re
 import unicodedata
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 import msgpack
 
-from .errors import ConcordatError, InvalidProof
+from .errors import ConcordatError, InvalidProof, NewerVersion
 
 Validator: TypeAlias = Callable[[Any], Any]
+
+Result = TypeVar("Result")
 
 File: TypeAlias = str | Path | bytes
 """A file's path, or its content as bytes."""
@@ -135,6 +141,34 @@ def text(pattern: str = "(?s).*", *, minimum: int = 0, maximum: int = NATURAL_EN
     return check
 
 
+class UnknownData(NewerVersion):
+    """A value has something that a later version may have added.
+
+    Attributes:
+        known: The parsed value without unknown fields and members, or None if it cannot be parsed.
+        has_unknown_value: Whether an enumeration value, version number or tag is unknown.
+    """
+
+    def __init__(self, unknown: str, known: Any, *, has_unknown_value: bool) -> None:
+        super().__init__(unknown)
+        self.known = known
+        self.has_unknown_value = has_unknown_value
+
+
+def ignore_unknown(parse: Callable[..., Any], *arguments: Any) -> Any:
+    """Return `parse(*arguments)` without the fields that this version does not know.
+
+    Raises:
+        NewerVersion: The rest cannot be parsed either.
+    """
+    try:
+        return parse(*arguments)
+    except UnknownData as error:
+        if error.known is None:
+            raise
+        return error.known
+
+
 def literal(*choices: object) -> Validator:
     """Return a validator for one of these constants."""
 
@@ -146,22 +180,21 @@ def literal(*choices: object) -> Validator:
     return check
 
 
-class UnsupportedVersion(InvalidProof):
-    """The data has a format version that this client does not know."""
+def enumeration(*choices: str) -> Validator:
+    """Return a validator for one of these strings, to which a later version may add."""
 
-    def __init__(self, number: int, *, supported: int) -> None:
-        if number > supported:
-            age, remedy = "a newer", "Use the client from a newer release of Concordat."
-        else:
-            age, remedy = "an older", "Use the client from the release that wrote the ledger."
-        reason = f"it was created by {age} version of Concordat (version {number})"
-        super().__init__(reason, remedy=remedy)
+    def check(value: Any) -> str:
+        if any_string(value) not in choices:
+            raise UnknownData(f"value {value[:40]!a}", value, has_unknown_value=True)
+        return str(value)
+
+    return check
 
 
 def version(value: Any) -> Any:
-    """Validate a format version or cipher suite number. Only 1 is supported."""
+    """Validate a format version or cipher suite number. Only 1 is known."""
     if type(value) is int and value > 1:
-        raise UnsupportedVersion(value, supported=1)
+        raise UnknownData(f"version {value}", value, has_unknown_value=True)
     return literal(1)(value)
 
 
@@ -176,28 +209,31 @@ def array(validator: Validator, *, minimum: int = 0, maximum: int = NATURAL_END)
     def check(value: Any) -> list[Any]:
         if not isinstance(value, list) or not minimum <= len(value) <= maximum:
             raise InvalidProof("an array is missing or has an invalid length")
-        return [validator(item) for item in value]
+        return _validate_parts(((validator, item) for item in value), list)
 
     return check
 
 
 def fields(**validators: Validator) -> Validator:
     """Return a validator that converts an array of exactly these fields to a dictionary."""
+    mismatch = f"an array does not have the {len(validators)} fields {', '.join(validators)}"
+    unknown = f"a field after {list(validators)[-1]}"
 
     def check(value: Any) -> dict[str, Any]:
-        for validator, item in zip(
-            validators.values(), value if isinstance(value, list) else (), strict=False
-        ):
-            if validator is version:  # first, because a newer version may have other fields
-                validator(item)
-        if not isinstance(value, list) or len(value) != len(validators):
-            raise InvalidProof(
-                f"an array does not have the {len(validators)} fields {', '.join(validators)}"
+        if not isinstance(value, list):
+            raise InvalidProof(mismatch)
+        parts = list(zip(validators.values(), value, strict=False))
+        try:
+            if len(value) < len(validators):
+                raise InvalidProof(mismatch)
+            return _validate_parts(
+                parts,
+                lambda values: dict(zip(validators, values, strict=True)),
+                unknown=unknown if len(value) > len(validators) else "",
             )
-        return {
-            name: validator(item)
-            for (name, validator), item in zip(validators.items(), value, strict=True)
-        }
+        except InvalidProof:
+            _check_no_unknown_value(parts)
+            raise
 
     return check
 
@@ -206,11 +242,50 @@ def members(**validators: Validator) -> Validator:
     """Return a validator for a JSON object with exactly these members, in this order."""
 
     def check(value: Any) -> dict[str, Any]:
-        if not isinstance(value, dict) or list(value) != list(validators):
+        names = list(value) if isinstance(value, dict) else []
+        if [name for name in names if name in validators] != list(validators):
             raise InvalidProof(f"an object does not have the members {', '.join(validators)}")
-        return {name: validator(value[name]) for name, validator in validators.items()}
+        return _validate_parts(
+            ((validator, value[name]) for name, validator in validators.items()),
+            lambda values: dict(zip(validators, values, strict=True)),
+            unknown=next((f"member {name[:40]!a}" for name in names if name not in validators), ""),
+        )
 
     return check
+
+
+def _validate_parts(
+    parts: Iterable[tuple[Validator, Any]], build: Callable[[list[Any]], Result], unknown: str = ""
+) -> Result:
+    """Validate all parts of a value, even after an unknown one, because another may be invalid.
+
+    Args:
+        unknown: A description of a further part that has no validator, if there is one.
+    """
+    values, has_unknown_value, is_parsed = [], False, True
+    for validator, item in parts:
+        try:
+            values.append(validator(item))
+        except UnknownData as error:
+            values.append(error.known)
+            unknown = unknown or error.unknown
+            has_unknown_value |= error.has_unknown_value
+            is_parsed &= error.known is not None
+    if unknown:
+        known = build(values) if is_parsed else None
+        raise UnknownData(unknown, known, has_unknown_value=has_unknown_value)
+    return build(values)
+
+
+def _check_no_unknown_value(parts: Iterable[tuple[Validator, Any]]) -> None:
+    """Raise UnknownData for an unknown value, which may change what its neighbours look like."""
+    for validator, item in parts:
+        try:
+            with suppress(InvalidProof):
+                validator(item)
+        except UnknownData as error:
+            if error.has_unknown_value:
+                raise UnknownData(error.unknown, None, has_unknown_value=True) from None
 
 
 def unpack(data: bytes, validator: Validator, *, bytes_max: int = NATURAL_END) -> Any:
@@ -228,7 +303,7 @@ def unpack(data: bytes, validator: Validator, *, bytes_max: int = NATURAL_END) -
 
 
 def split_array(data: bytes) -> list[bytes]:
-    """Split a MessagePack array of at most 15 items into the encoding of each item."""
+    """Split a MessagePack array into the encoding of each item."""
     unpacker = msgpack.Unpacker()
     unpacker.feed(data)
     items = []
@@ -239,7 +314,7 @@ def split_array(data: bytes) -> list[bytes]:
             items.append(data[start : unpacker.tell()])
     except (ValueError, msgpack.UnpackException):
         raise InvalidProof("the data is not a MessagePack array") from None
-    if bytes([0x90 + min(len(items), 15)]) + b"".join(items) != data:
+    if msgpack.Packer().pack_array_header(len(items)) + b"".join(items) != data:
         raise InvalidProof("an array is not canonically encoded")
     return items
 
@@ -268,6 +343,16 @@ GENESIS_FILE_VERSION = 5
 """The format version of genesis files. All other files have version 1."""
 
 
+class OlderVersion(InvalidProof):
+    """A file is from before 0.5.0."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(
+            f"it was created by an older version of Concordat (version {number})",
+            remedy="Use the client from the release that wrote the ledger.",
+        )
+
+
 def parse_json(data: bytes, *, bytes_max: int) -> Any:
     """Parse JSON, canonical or not, and reject files with another format version."""
     if len(data) > bytes_max:
@@ -281,8 +366,10 @@ def parse_json(data: bytes, *, bytes_max: int) -> Any:
     if match is not None:
         number = int(match[2])
         supported = GENESIS_FILE_VERSION if match[1] == "genesis" else 1
-        if number != supported:
-            raise UnsupportedVersion(number, supported=supported)
+        if number > supported:
+            raise UnknownData(f"version {number}", None, has_unknown_value=True)
+        if number < supported:
+            raise OlderVersion(number)
     return value
 
 

@@ -12,6 +12,11 @@ CODES = {
         "Former voters signed a proof or checkpoint. Their discarded keys could have forged it.",
         "Do not rely on it yet. `Client.check_proof` confirms a genuine proof with a node's help.",
     ),
+    "newer-version": (
+        "A proof or genesis file has something that only a later version can verify. It may be "
+        "valid or forged.",
+        "Do not rely on it yet. Verify it with the client from a newer release of Concordat.",
+    ),
     "ledger-forked": (
         "The node's ledger conflicts with a checkpoint that the client verified earlier.",
         "Do not use this node. Notify an auditor, and keep the checkpoint file as evidence.",
@@ -101,6 +106,21 @@ class UnconfirmedProof(ConcordatError):
         )
         self.tree_size = tree_size
         self.anchor_time_ms = anchor_time_ms
+
+
+class NewerVersion(ConcordatError):
+    """Only a later version of this package can tell whether a file is valid.
+
+    Attributes:
+        unknown: What this version does not know, such as "version 2".
+    """
+
+    def __init__(self, unknown: str) -> None:
+        super().__init__(
+            f"Not verified: it seems to be from a newer version of Concordat ({unknown}).",
+            code="newer-version",
+        )
+        self.unknown = unknown
 
 
 class LedgerForked(ConcordatError):

@@ -1,14 +1,18 @@
 """Validators for the formats used in proofs. Field names and order follow format-fields.md."""
 
+from functools import partial
 from typing import Any
 
 from .encoding import (
+    UnknownData,
     Validator,
     any_string,
     array,
     base64_bytes,
     boolean,
+    enumeration,
     fields,
+    ignore_unknown,
     ignored,
     literal,
     members,
@@ -73,16 +77,18 @@ _GENESIS = {
 GENESIS = fields(**_GENESIS)
 SUCCESSOR_GENESIS = fields(
     **_GENESIS,
-    continues=fields(
-        certificate=fields(
-            ledger_id=HASH,
-            height=natural,
-            tree_size=natural,
-            root=HASH,
-            signers=array(fields(node_id=HASH, timestamp_s=natural, signature=SIGNATURE)),
-        ),
-        earlier=array(HASH),
-        suspended=array(NAME),
+    continues=optional(
+        fields(
+            certificate=fields(
+                ledger_id=HASH,
+                height=natural,
+                tree_size=natural,
+                root=HASH,
+                signers=array(fields(node_id=HASH, timestamp_s=natural, signature=SIGNATURE)),
+            ),
+            earlier=array(HASH),
+            suspended=array(NAME),
+        )
     ),
 )
 BLOCK_HEADER = fields(
@@ -103,6 +109,34 @@ BLOCK_HEADER = fields(
 
 # Part 9: record bodies.
 
+RECORD_KINDS = {
+    "consent.give", "consent.withdraw", "consortium.ballot", "consortium.propose",
+    "consortium.withdraw", "dataset.change", "dataset.publish", "dataset.withdraw",
+    "document.publish", "emergency.confirm", "emergency.review", "emergency.start",
+    "exchange.acknowledgements", "exchange.denials", "exchange.receipts", "exchange.voids",
+    "grant.accept", "grant.amend", "grant.answer", "grant.approve", "grant.ask", "grant.defer",
+    "grant.forbid", "grant.permit", "grant.refuse", "grant.request", "grant.resume",
+    "grant.retract", "grant.revoke", "grant.suspend", "grant.withdraw", "key.add", "key.recover",
+    "key.revoke", "node.admin-event", "node.move", "node.supports", "policy.publish",
+    "policy.withdraw", "retention.destroyed", "retention.expire", "retention.hold",
+    "retention.release", "subjects.index", "subjects.key", "subjects.recount", "write.outcome",
+    "write.request",
+}  # fmt: skip
+
+_ITEM_TAG_MAX = 4
+
+
+def _item_tag(expected: int) -> Validator:
+    """Return a validator for the tag of an item. A later version may add types of item."""
+
+    def check(value: Any) -> Any:
+        if type(value) is int and value > _ITEM_TAG_MAX:
+            raise UnknownData(f"item type {value}", None, has_unknown_value=True)
+        return literal(expected)(value)
+
+    return check
+
+
 LIMITS = fields(
     exchanges_max=natural,
     rows_max=natural,
@@ -117,12 +151,12 @@ LIMITS = fields(
     ),
     subjects_max=natural,
 )
-_ACCESS_MODE = literal("call", "export", "lookup", "search")
-_RECEIPT_MODE = literal("export", "lookup", "read", "search", "write")
+_ACCESS_MODE = enumeration("call", "export", "lookup", "search")
+_RECEIPT_MODE = enumeration("export", "lookup", "read", "search", "write")
 _ROW_FILTER = array(
     fields(
         field=FIELD_NAME,
-        operator=literal("=", "<", "<=", ">", ">=", "in"),
+        operator=enumeration("=", "<", "<=", ">", ">=", "in"),
         values=array(optional(text())),
     )
 )
@@ -138,7 +172,7 @@ REQUEST = fields(
     valid_until_ms=natural,
     limits=LIMITS,
     onward=boolean,
-    disclosure=literal("open", "folded", "deferred"),
+    disclosure=enumeration("open", "folded", "deferred"),
     deferred_until_ms=natural,
     modes=array(_ACCESS_MODE),
     row_filter=_ROW_FILTER,
@@ -158,7 +192,7 @@ _RECEIPT_LINE = fields(
 )
 RECEIPTS = fields(lines=array(_RECEIPT_LINE, minimum=1, maximum=16))
 RECEIPT = fields(
-    tag=literal(1),
+    tag=_item_tag(1),
     exchange_id=HASH,
     request=HASH,
     response=HASH,
@@ -174,7 +208,7 @@ SUMMARY_LINES = fields(
     lines=array(fields(grant_id=HASH, count=number(1, 10_000), items_root=HASH), maximum=16)
 )
 ACKNOWLEDGEMENT = fields(
-    tag=literal(2),
+    tag=_item_tag(2),
     exchange_id=HASH,
     receipt_record=HASH,
     request=optional(HASH),
@@ -182,7 +216,7 @@ ACKNOWLEDGEMENT = fields(
     outcome_record=optional(HASH),
 )
 VOID = fields(
-    tag=literal(3),
+    tag=_item_tag(3),
     exchange_id=HASH,
     receipt_record=HASH,
     delivered_bytes=natural,
@@ -201,7 +235,7 @@ WRITE_OUTCOME = fields(
         exchange_id=HASH,
         call=HASH,
     ),
-    outcome=literal("completed", "rejected", "unknown"),
+    outcome=enumeration("completed", "rejected", "unknown"),
     status=optional(number(200, 599)),
     response=optional(HASH),
 )
@@ -210,7 +244,7 @@ WRITE_OUTCOME = fields(
 
 _EVENT = fields(height=natural, time_ms=natural, department=NAME, actor=text())
 _COUNTS = fields(exchanges=natural, rows=natural, size_bytes=natural)
-_SHARING = literal("open", "conditional", "closed")
+_SHARING = enumeration("open", "conditional", "closed")
 GRANT = fields(
     grant_id=HASH,
     consumer=NAME,
@@ -218,7 +252,7 @@ GRANT = fields(
     version=natural,
     versions=natural,
     co_approvers=array(NAME, maximum=9),
-    status=literal("requested", "approved", "suspended", "refused", "revoked", "withdrawn"),
+    status=enumeration("requested", "approved", "suspended", "refused", "revoked", "withdrawn"),
     reason=text(),
     requested=_EVENT,
     decided=_EVENT,
@@ -227,7 +261,7 @@ GRANT = fields(
             version=natural,
             request=optional(REQUEST),
             sharing=_SHARING,
-            stage=literal("received", "in-review", "information-asked"),
+            stage=enumeration("received", "in-review", "information-asked"),
             approved_by=array(NAME, maximum=9),
             requested=_EVENT,
             clock_from_ms=natural,
@@ -240,7 +274,9 @@ GRANT = fields(
             confirmed=optional(_EVENT),
             review_due_ms=natural,
             review=optional(
-                fields(verdict=literal("justified", "unjustified"), findings=REASON, event=_EVENT)
+                fields(
+                    verdict=enumeration("justified", "unjustified"), findings=REASON, event=_EVENT
+                )
             ),
         )
     ),
@@ -260,7 +296,7 @@ GRANT = fields(
     searches=natural,
     exports=natural,
     exported_ms=natural,
-    coverage=optional(literal("full", "partial", "none")),
+    coverage=optional(enumeration("full", "partial", "none")),
     tag_epochs=array(fields(period=natural, until_ms=natural), maximum=100),
     expiry=optional(fields(period=natural, epoch=natural, until_ms=natural, event=_EVENT)),
     holds=array(fields(reason=REASON, event=_EVENT), maximum=2),
@@ -283,7 +319,7 @@ DATASET = fields(
         authoritative=boolean,
         co_approvers=ignored,
         derived_from=ignored,
-        delivery=literal("nodes", "external"),
+        delivery=enumeration("nodes", "external"),
         retention_ms=ignored,
     ),
     title=text(),
@@ -322,13 +358,14 @@ HEX_ID = text(r"[0-9a-f]{64}")
 _PATH = base64_bytes(octets(0, 63 * 32))
 RECORD_PART = members(leaf=base64_bytes(octets()), leaf_index=natural, path=_PATH)
 STATE_PART = members(
+    key=base64_bytes(octets()),
     value=optional(base64_bytes(octets())),
     siblings=base64_bytes(octets(0, 256 * 32)),
     other=optional(members(key_hash=base64_bytes(HASH), value_hash=base64_bytes(HASH))),
 )
 _BYTES = base64_bytes(octets())
 _BLINDING = base64_bytes(HASH)
-_BLOCK = members(header=_BYTES, path=_PATH)
+BLOCK_PART = members(header=_BYTES, path=_PATH)
 _ITEM: dict[str, Validator] = {
     "item": _BYTES,
     "line": natural,
@@ -344,7 +381,7 @@ _REQUEST_SIGNATURE = members(
     signature=base64_bytes(SIGNATURE),
     key_state=STATE_PART,
 )
-_ACTOR_KIND = literal("authenticated", "named", "application")
+_ACTOR_KIND = enumeration("authenticated", "named", "application")
 _OPENED_TEXT = members(text=any_string, blinding=_BLINDING)
 _OPENED_RESPONSE = members(
     media_type=any_string, blinding=_BLINDING, head=optional(_BYTES), chunks=optional(array(_BYTES))
@@ -363,7 +400,7 @@ STATEMENTS: dict[str, dict[str, Validator]] = {
     "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
     "bundle": {
         "receipt": _SIGNED_ITEM,
-        "block": _BLOCK,
+        "block": BLOCK_PART,
         "grant": STATE_PART,
         "events": array(RECORD_PART),
         "dataset": STATE_PART,
@@ -376,15 +413,23 @@ STATEMENTS: dict[str, dict[str, Validator]] = {
 }
 
 
+_UNSUPPORTED_STATEMENTS = ("access-log", "consent", "omission")
+
+
 def _validate_statement(value: Any) -> Any:
-    kind = value.get("kind") if isinstance(value, dict) else None
-    validators = STATEMENTS.get(kind) if isinstance(kind, str) else None
+    kind = any_string(value.get("kind") if isinstance(value, dict) else None)
+    if kind in _UNSUPPORTED_STATEMENTS:
+        raise InvalidProof(
+            f"its statement is not of a supported kind: {', '.join(STATEMENTS)}",
+            remedy="Verify it with `concordat audit check`.",
+        )
+    validators = STATEMENTS.get(kind)
     if validators is None:
-        raise InvalidProof(f"its statement is not of a supported kind: {', '.join(STATEMENTS)}")
+        raise UnknownData(f"statement {kind[:40]!a}", None, has_unknown_value=True)
     return members(kind=text(), **validators)(value)
 
 
-_CERTIFICATE = members(
+CERTIFICATE_PART = members(
     height=natural,
     tree_size=natural,
     root=base64_bytes(HASH),
@@ -394,11 +439,12 @@ _CERTIFICATE = members(
         maximum=128,
     ),
 )
+ENVELOPE = members(ledger_id=HEX_ID, certificate=CERTIFICATE_PART, block=BLOCK_PART)
 PROOF = members(
     format=literal("concordat/proof/1"),
     ledger_id=HEX_ID,
-    certificate=_CERTIFICATE,
-    block=_BLOCK,
+    certificate=CERTIFICATE_PART,
+    block=BLOCK_PART,
     statement=_validate_statement,
 )
 VOTER_CHAIN = members(
@@ -406,19 +452,20 @@ VOTER_CHAIN = members(
     ledger_id=HEX_ID,
     changes=array(
         members(
-            certificate=_CERTIFICATE,
-            block=_BLOCK,
+            certificate=CERTIFICATE_PART,
+            block=BLOCK_PART,
             nodes=array(members(node_id=HEX_ID, state=STATE_PART)),
         )
     ),
-    anchor=members(certificate=_CERTIFICATE, block=_BLOCK),
+    anchor=members(certificate=CERTIFICATE_PART, block=BLOCK_PART),
     consistency=optional(members(tree_size=natural, path=base64_bytes(octets()))),
 )
 
-_RECORD_HEADER = {
+_KIND = text(r"[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}")
+_HEADER_FIELDS: dict[str, Validator | None] = {
     "version": version,
     "ledger_id": HASH,
-    "kind": text(r"[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}"),
+    "kind": lambda kind: enumeration(*RECORD_KINDS)(_KIND(kind)),
     "department": NAME,
     "actor": text(minimum=1, maximum=128),
     "key": HASH,
@@ -427,25 +474,32 @@ _RECORD_HEADER = {
     "nonce": octets(16, 16),
     "body": None,
     "attached": optional(
-        fields(form=literal("items", "document"), digest=HASH, count=natural, size_bytes=natural)
+        fields(
+            form=enumeration("items", "document"), digest=HASH, count=natural, size_bytes=natural
+        )
     ),
 }
+_RECORD_HEADER = fields(
+    **{
+        name: ignored if validator is None else partial(unpack, validator=validator)
+        for name, validator in _HEADER_FIELDS.items()
+    }
+)
+"""Validates the encoded fields of a record header, and leaves the body encoded."""
 
 
-def parse_record(leaf: bytes) -> dict[str, Any]:
+def parse_record(leaf: bytes, *, strict: bool = True) -> dict[str, Any]:
     """Parse a record leaf into its raw `header`, `signature`, `record_id` and header fields.
 
     `body` is left encoded, because its format depends on the record's kind.
+
+    Args:
+        strict: Whether to raise `NewerVersion` for an unknown kind, version or field.
     """
     record = unpack(leaf, fields(tag=literal(1), header=octets(maximum=8192), signature=SIGNATURE))
     header = record["header"]
-    encoded_fields = split_array(header)
-    for part in encoded_fields[:1]:
-        unpack(part, version)
-    if len(encoded_fields) != len(_RECORD_HEADER):
-        raise InvalidProof("a record header has the wrong number of fields")
-    for (name, validator), part in zip(_RECORD_HEADER.items(), encoded_fields, strict=True):
-        record[name] = part if validator is None else unpack(part, validator)
+    parts = split_array(header)
+    record |= _RECORD_HEADER(parts) if strict else ignore_unknown(_RECORD_HEADER, parts)
     time_prefix = record["created_ms"] // 4096 % 65536
     record["record_id"] = time_prefix.to_bytes(2, "big") + digest(header)[2:]
     return dict(record)

@@ -6,11 +6,16 @@
 4. Each list that the proof claims is complete matches its list head in the state.
 5. The trust anchor confirms the signed tree (`concordat_client.trust`).
 
+A proof with something that only a later version can read is *newer*. That is reported last: steps
+1, 2, 3 and 5 apply to every proof, so a forgery of those parts is still invalid.
+
 Part 15 of docs/reference/formats.md specifies the formats and rules. This package deliberately
 shares no code with the node or the auditor, so each implementation can expose bugs in the other.
 """
 
+import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,12 +24,14 @@ from .bundle_verifier import verify_bundle
 from .certified_block import CertifiedBlock
 from .encoding import (
     File,
+    UnknownData,
+    ignore_unknown,
     parse_canonical_json,
     read_text_file,
     to_json_value,
     unpack,
 )
-from .errors import InvalidProof
+from .errors import InvalidProof, NewerVersion
 from .hashing import list_head
 from .trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot
 
@@ -67,17 +74,46 @@ def check_proof(
     Raises:
         UnconfirmedProof: Former voters signed the proof, which may be genuine or forged.
         InvalidProof: The proof fails verification.
+        NewerVersion: Only a later version of this package can tell.
         ConcordatError: A file cannot be read.
     """
     if not isinstance(trust, TrustRoot):
         trust = TrustRoot(trust)
-    content = parse_canonical_json(read_text_file(proof), formats.PROOF, bytes_max=FILE_BYTES_MAX)
+    data = read_text_file(proof)
+    content = None
+    try:
+        content = parse_canonical_json(data, formats.PROOF, bytes_max=FILE_BYTES_MAX)
+        return _verify_proof(content, trust, trusted)
+    except UnknownData as newer:
+        if content is None and not newer.has_unknown_value:  # only members are unknown
+            with suppress(NewerVersion):
+                _verify_proof(newer.known, trust, trusted)
+        _verify_envelope(json.loads(data), trust, trusted)
+        raise NewerVersion(newer.unknown) from None
+
+
+def _verify_block(content: Any, trust: TrustRoot) -> tuple[Any, Checkpoint, int]:
     if content["ledger_id"] != trust.ledger_id.hex():
         raise InvalidProof(
             "it belongs to another ledger than the genesis file",
             remedy="Pass the genesis file of the proof's ledger.",
         )
-    header, checkpoint, voters = trust.verify_block(content["certificate"], content["block"])
+    return trust.verify_block(content["certificate"], content["block"])
+
+
+def _verify_envelope(content: Any, trust: TrustRoot, trusted: Sequence[Anchor]) -> None:
+    """Verify what is the same in the proof files of all versions."""
+    header, checkpoint, _ = _verify_block(ignore_unknown(formats.ENVELOPE, content), trust)
+    try:
+        CertifiedBlock(trust, header, checkpoint).verify_parts(content.get("statement"))
+    except RecursionError:
+        raise InvalidProof("the file is nested too deeply") from None
+    trust.confirm(checkpoint, trusted)
+
+
+def _verify_proof(content: Any, trust: TrustRoot, trusted: Sequence[Anchor]) -> VerifiedProof:
+    header, checkpoint, voters = _verify_block(content, trust)
+    unpack(content["block"]["header"], formats.BLOCK_HEADER)  # its version may be unknown
     statement = content["statement"]
     kind = statement["kind"]
     block = CertifiedBlock(trust, header, checkpoint)
@@ -93,7 +129,7 @@ def check_proof(
     )
 
 
-def receipt_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
+def _get_receipt_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the lines of an `exchange.receipts` record. Raises `InvalidProof` for others."""
     if record["kind"] != "exchange.receipts":
         raise InvalidProof(f"a {record['kind']} record has no receipts")
@@ -101,9 +137,8 @@ def receipt_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
     return lines
 
 
-def receipt_facts(record: dict[str, Any], line: dict[str, Any], item: bytes) -> dict[str, Any]:
-    """Decode a receipt, and add its grant, record and provider. Raises `InvalidProof`."""
-    receipt = unpack(item, formats.RECEIPT, bytes_max=4096)
+def receipt_facts(record: dict[str, Any], line: dict[str, Any], receipt: Any) -> dict[str, Any]:
+    """Return a decoded receipt with its grant, record and provider."""
     return {name: value for name, value in receipt.items() if name != "tag"} | {
         "grant_id": line["grant_id"],
         "record_id": record["record_id"],
@@ -119,7 +154,7 @@ def _verify_record(block: CertifiedBlock, statement: Any) -> Any:
 
 def _verify_receipt(block: CertifiedBlock, statement: Any) -> Any:
     record, line = block.verify_item(statement, "exchange.receipts", formats.RECEIPTS)
-    return receipt_facts(record, line, statement["item"])
+    return receipt_facts(record, line, unpack(statement["item"], formats.RECEIPT, bytes_max=4096))
 
 
 def _verify_grant(block: CertifiedBlock, statement: Any) -> Any:
@@ -130,7 +165,7 @@ def _verify_grant(block: CertifiedBlock, statement: Any) -> Any:
 
 def _find_grant_line(grant: Any, record: dict[str, Any]) -> tuple[bytes, Any]:
     """Return the record's entry in the grant's receipt list, and its line for the grant."""
-    for index, line in enumerate(receipt_lines(record)):
+    for index, line in enumerate(_get_receipt_lines(record)):
         if line["grant_id"] == grant["grant_id"]:
             return record["record_id"] + index.to_bytes(2, "big"), line
     raise InvalidProof(f"record {record['record_id'].hex()} has no line for the grant")

@@ -2,6 +2,8 @@
 
 The node returns the receipts record, its inclusion proof and the latest signed checkpoint. None of
 these is trusted until its signatures and hashes are verified.
+
+The data has been released by then, so fields and values that a later version added are ignored.
 """
 
 import re
@@ -14,15 +16,16 @@ from .encoding import (
     array,
     fields,
     from_base64,
+    ignore_unknown,
     natural,
     octets,
     optional,
     to_json_value,
     unpack,
 )
-from .errors import InvalidProof
+from .errors import InvalidProof, NewerVersion
 from .hashing import merkle_root, root_from_path
-from .proofs import receipt_facts, receipt_lines
+from .proofs import receipt_facts
 from .trust import Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024
@@ -81,13 +84,15 @@ def parse_inclusion_proof(proof: Mapping[str, Any]) -> tuple[int, int, list[byte
 def verify_grant_request(raw: bytes, grant_id: str) -> Any:
     """Return the terms in the record whose hash is a grant's ID. Raises `InvalidProof`."""
     leaf, _ = unpack(raw, array(optional(octets()), minimum=2, maximum=2))
-    record = formats.parse_record(leaf or b"")
+    record = formats.parse_record(leaf or b"", strict=False)
     if record["record_id"].hex() != grant_id:
         raise InvalidProof("the record is not the grant's request")
     if record["kind"] == "emergency.start":
         emergency = fields(request=formats.REQUEST, situation=formats.REASON)
-        return unpack(record["body"], emergency)["request"]
-    return unpack(record["body"], formats.REQUEST)
+        return ignore_unknown(unpack, record["body"], emergency)["request"]
+    if record["kind"] not in formats.RECORD_KINDS:
+        raise NewerVersion(f"record kind {record['kind']}")
+    return ignore_unknown(unpack, record["body"], formats.REQUEST)
 
 
 def find_receipt(
@@ -114,14 +119,18 @@ def find_receipt(
     leaf, attached = unpack(raw, array(optional(octets()), minimum=2, maximum=2))
     if leaf is None or attached is None:
         raise InvalidProof("the record's attachment is missing")
-    record = verify_record_signature(leaf, *ledger_ids)
+    record = verify_record_signature(leaf, *ledger_ids, strict=False)
     items = unpack(attached, array(octets(maximum=4096), minimum=1, maximum=10_000))
+    if record["kind"] != "exchange.receipts":
+        raise InvalidProof(f"a {record['kind']} record has no receipts")
     start = 0
-    for line in receipt_lines(record) if record["kind"] == "exchange.receipts" else ():
+    for line in ignore_unknown(unpack, record["body"], formats.RECEIPTS)["lines"]:
         line_items = items[start : start + line["count"]]
         start += line["count"]
         for item in line_items:
-            facts = receipt_facts(record, line, item)
+            if exchange_id not in item:  # others may be of a type that this version does not know
+                continue
+            facts = receipt_facts(record, line, ignore_unknown(unpack, item, formats.RECEIPT))
             if facts["exchange_id"] == exchange_id:
                 if merkle_root(line_items) != line["items_root"]:
                     raise InvalidProof(

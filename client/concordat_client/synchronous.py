@@ -35,6 +35,7 @@ from .errors import (
     ConsentRequired,
     InvalidProof,
     LedgerForked,
+    NewerVersion,
     NodeBehind,
     NodeUnreachable,
     Problem,
@@ -647,7 +648,8 @@ class Client:
         """Save the evidence bundle of an exchange, for `concordat audit check` or `/verify`.
 
         No node keeps the content, so call this while you have it. The file contains personal data.
-        With a genesis file, the bundle is verified before the content is added.
+        With a genesis file, the bundle is verified before the content is added. If only a newer
+        client can verify it, it is saved with a warning.
 
         Args:
             result: What `exchange`, `export` or `call` returned.
@@ -677,10 +679,9 @@ class Client:
                 proof = encode_document(bundle)
             case _:
                 raise ResponseMismatch("it is not an evidence bundle")
-        if self._trust is not None:
-            verified = self._verify(partial(check_proof, proof))
-            if exchange_id not in (None, verified.facts["exchange_id"]):
-                raise InvalidProof("it is not about the requested exchange")
+        verified = self._check_fetched(proof)
+        if verified is not None and exchange_id not in (None, verified.facts["exchange_id"]):
+            raise InvalidProof("it is not about the requested exchange")
         return bundle
 
     def get_voter_chain(self, tree_size: int = 0) -> bytes:
@@ -697,6 +698,7 @@ class Client:
         Raises:
             InvalidProof: The proof fails verification.
             UnconfirmedProof: Former voters signed it, and the node cannot prove it genuine.
+            NewerVersion: Only a later version of this package can tell.
         """
         self._anchor_expiry_s = 0.0
         return self._verify(partial(check_proof, read_text_file(proof)))
@@ -704,12 +706,22 @@ class Client:
     def _fetch_proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
         """Fetch a proof file. With a genesis file, verify that it proves the requested ID."""
         data = (self._retry_on_lag(partial(self._get, path, **parameters))).content
-        if self._trust is not None:
-            verified = self._verify(partial(check_proof, data))
+        verified = self._check_fetched(data)
+        if verified is not None:
             id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
             if verified.kind != kind or not verified.facts[id_field].startswith(id_prefix.lower()):
                 raise InvalidProof(f"it is not about the requested {kind}")
         return data
+
+    def _check_fetched(self, proof: bytes) -> VerifiedProof | None:
+        """Verify a proof that the caller will keep. Returns None if this client cannot."""
+        if self._trust is None:
+            return None
+        try:
+            return self._verify(partial(check_proof, proof))
+        except NewerVersion as error:  # an error would lose the evidence of a finished exchange
+            warnings.warn(str(error), RuntimeWarning, stacklevel=4)
+            return None
 
     def _is_consistent(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
         """Return whether the node proves that tree `new` extends `old`. Both are (size, root)."""

@@ -10,15 +10,17 @@ from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from . import formats
 from .encoding import (
     GENESIS_FILE_VERSION,
     File,
-    UnsupportedVersion,
+    OlderVersion,
     array,
     from_base64,
+    ignore_unknown,
     literal,
     members,
     parse_canonical_json,
@@ -26,7 +28,7 @@ from .encoding import (
     read_text_file,
     unpack,
 )
-from .errors import InvalidProof, UnconfirmedProof
+from .errors import InvalidProof, NewerVersion, UnconfirmedProof
 from .hashing import (
     digest,
     is_consistent,
@@ -41,8 +43,8 @@ FILE_BYTES_MAX = 64 * 1024 * 1024
 
 GENESIS_BYTES_MAX = 4 * 1024 * 1024
 
-_SUCCESSOR_PREFIX = b"\x9a"
-"""First byte of a successor ledger's genesis, which is a MessagePack array of ten fields."""
+_FIRST_GENESIS_PREFIX = b"\x99"
+"""First byte of a genesis that ends before `continues`: a MessagePack array of nine fields."""
 
 VOTER_CHAIN_REMEDY = (
     "If the voters have changed since the genesis, also pass the ledger's latest voter chain. "
@@ -109,6 +111,7 @@ class TrustRoot:
 
         Raises:
             InvalidProof: A file fails verification.
+            NewerVersion: Only a later version can read a file.
             ConcordatError: A file cannot be read.
         """
         with _attribute_errors("genesis file", genesis):
@@ -129,9 +132,11 @@ class TrustRoot:
         self.fingerprint = _fingerprint(self.ledger_id)
         if content["fingerprint"] != self.fingerprint:
             raise InvalidProof("the genesis file's fingerprint does not match its content")
-        is_first = content["genesis"][:1] != _SUCCESSOR_PREFIX
+        is_first = content["genesis"][:1] == _FIRST_GENESIS_PREFIX
         validator = formats.GENESIS if is_first else formats.SUCCESSOR_GENESIS
         decoded = unpack(content["genesis"], validator, bytes_max=1024 * 1024)
+        if not is_first and decoded["continues"] is None:
+            raise InvalidProof("the genesis is not canonically encoded")
         self._verify_founders(decoded["departments"], content["signatures"], require_all=is_first)
         self.ledger_ids = (self.ledger_id,)
         if not is_first:
@@ -226,7 +231,7 @@ class TrustRoot:
         checkpoint = Checkpoint(
             certificate["height"], certificate["tree_size"], certificate["root"]
         )
-        header = unpack(block["header"], formats.BLOCK_HEADER, bytes_max=8192)
+        header = parse_known_header(block["header"])
         size = header["tree_size"] + header["record_count"] + 1
         if (header["ledger_id"], header["height"], size) != (
             self.ledger_id,
@@ -290,7 +295,7 @@ class TrustRoot:
             for node in change["nodes"]:
                 node_id = bytes.fromhex(node["node_id"])
                 value = verify_state_value(header, b"node/" + node_id, node["state"])
-                node_state = unpack(value, formats.NODE_STATE)
+                node_state = ignore_unknown(unpack, value, formats.NODE_STATE)
                 self._departments.setdefault(node_id, node_state["department"])
             self._changes.append((checkpoint.height, after))
         header, end, _ = self.verify_block(chain["anchor"]["certificate"], chain["anchor"]["block"])
@@ -311,8 +316,16 @@ def _attribute_errors(kind: str, file: File) -> Iterator[None]:
         remedy = f"Pass the correct {kind}. The proof has not been checked."
         raise InvalidProof(
             f"the {kind}{name} cannot be used: {error.reason}",
-            remedy=error.remedy if isinstance(error, UnsupportedVersion) else remedy,
+            remedy=error.remedy if isinstance(error, OlderVersion) else remedy,
         ) from None
+
+
+def parse_known_header(data: bytes) -> Any:
+    """Parse a block header of any version. Its fields mean the same in all. Raises InvalidProof."""
+    try:
+        return ignore_unknown(partial(unpack, bytes_max=8192), data, formats.BLOCK_HEADER)
+    except NewerVersion:
+        raise InvalidProof("a block header is malformed") from None
 
 
 def verify_state_value(header: Any, key: bytes, part: Any) -> bytes:
@@ -323,6 +336,8 @@ def verify_state_value(header: Any, key: bytes, part: Any) -> bytes:
     value: bytes | None = part["value"]
     if value is None or part["other"] is not None:
         raise InvalidProof("a state proof claims that a required key is absent")
+    if part["key"] != key:
+        raise InvalidProof("a state proof is about another key")
     verify_state_proof(header["state_root"], key, value, split_hashes(part["siblings"]))
     return value
 
@@ -345,9 +360,9 @@ def _order_members(content: Any) -> Any:
     An embedded genesis file of a predecessor ledger is dropped.
     """
     names = ("concordat", "fingerprint", "genesis", "signatures")
-    if not isinstance(content, dict) or content.keys() - {"continues"} != set(names):
+    if not isinstance(content, dict) or not content.keys() >= set(names):
         raise InvalidProof("the file is not a genesis file")
-    return {name: content[name] for name in names}
+    return {name: content[name] for name in (*names, *content) if name != "continues"}
 
 
 def _parse_founder_signature(value: Any) -> dict[str, Any]:

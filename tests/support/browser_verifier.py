@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from concordat_client import InvalidProof, TrustRoot, VerifiedProof, check_proof
+from concordat_client import InvalidProof, NewerVersion, TrustRoot, VerifiedProof, check_proof
 
 from support.requirements import needs_tool
 
@@ -22,7 +22,7 @@ def is_same(one: Any, other: Any) -> bool:
 
 
 def verify_in_browser(verify_js: Path, files: list[dict[str, str | None]]) -> list[Any]:
-    """Return the facts that verify.js reports for each proof, or None if it rejects it."""
+    """Return what verify.js reports for each proof: facts, "newer", "unconfirmed" or None."""
     needs_tool("node")
     done = subprocess.run(
         ["node", "--no-warnings", Path(__file__).with_name("verify_all.mjs"), verify_js],
@@ -39,7 +39,7 @@ def verify_with_client(proof: bytes, genesis: bytes, voters: bytes | None) -> Ve
     """Return the facts that the client reports for a proof, or None if it rejects it."""
     try:
         return check_proof(proof, TrustRoot(genesis, voters))
-    except InvalidProof:
+    except (InvalidProof, NewerVersion):
         return None
 
 
@@ -53,7 +53,7 @@ def compare(verify_js: Path, files: list[tuple[bytes, bytes, bytes | None]]) -> 
     found = verify_in_browser(verify_js, [dict(zip(names, each, strict=True)) for each in texts])
     assert len(found) == len(files)
     for text, one, other in zip(texts, expected, found, strict=True):
-        assert (one is None) == (other is None), text
+        assert (one is None) == (other in (None, "newer")), text
         if one is not None:
             signed = sorted(each["department"] for each in other["voters"] if each["signed"])
             assert (other["kind"], signed) == (one.kind, list(one.signers))

@@ -12,7 +12,7 @@
 // This proves that no indexed access is omitted or altered. That the index itself is correct is
 // confirmed by another department, which recounts it from the receipts.
 
-import { CHECKS, GRANT, STATEMENTS, STATE_PART, arrayOf, bytes, fields, hashKey, hex } from "./verify.js";
+import { CHECKS, GRANT, RECEIPT_MODE, STATEMENTS, STATE_PART, arrayOf, bytes, fields, hashKey, hex } from "./verify.js";
 import { id, join, members, number, optional, require, sha, stateRoot, unhex } from "./verify.js";
 import { unpack, utf8, verify } from "./verify.js";
 import { verifyVrf } from "./vrf.js";
@@ -65,7 +65,7 @@ const packBytes = (data) => join([0xc4, data.length], data);
 // Sparse Merkle trees (part 7)
 
 /** Verifies that a key has this value under the root, or is absent if the value is null. */
-export async function verifyKey(root, key, { value, siblings, other }) {
+export async function verifyKey(root, key, { key: declared = key, value, siblings, other }) {
   await yieldToPage();
   const keyHash = await hashKey(key);
   const bits = (data) => Array.from(data, (byte) => byte.toString(2).padStart(8, "0")).join("");
@@ -77,7 +77,7 @@ export async function verifyKey(root, key, { value, siblings, other }) {
     leaf = await sha([1], other.key_hash, other.value_hash);
   }
   const hash = await stateRoot(keyHash, leaf, siblings);
-  const isValid = hex(hash) === hex(root) && !(value && other);
+  const isValid = hex(hash) === hex(root) && hex(declared) === hex(key) && !(value && other);
   require(isValid, "not-in-state");
 }
 
@@ -100,7 +100,7 @@ const ACCESS_LOG = fields("period until_ms covered identifiers accesses terms", 
   covered: ACCESS_LIST,
   accesses: arrayOf(arrayOf(fields("grant_id epoch tag_proof list", { list: ACCESS_LIST }))),
 });
-const ACCESS_TERMS = fields("version purpose legal_basis mode fields");
+const ACCESS_TERMS = fields("version purpose legal_basis mode fields", { mode: RECEIPT_MODE });
 const PROVIDER_PERIODS = fields("periods expired_until_ms", {
   periods: arrayOf(fields("number start_ms end_ms unused_until_ms grants disclosures expired_ms indexed_until_ms")),
 });

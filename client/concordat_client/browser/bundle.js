@@ -5,27 +5,34 @@
 // Each part must name the receipt, sign what it contains, or open one of its commitments (formats.md, part 15).
 
 import { listHead, verifyKey } from "./access-log.js";
-import { BLOCK, CHECKS, GRANT, HEADER, RECEIPT_LINE, RECORD_PART, REQUEST, STATEMENTS } from "./verify.js";
-import { STATE_PART, arrayOf, bytes, fields, hex, isSigned, join, members, number, optional, readRecord } from "./verify.js";
-import { require, sha, stateValue, unhex, unpack, utf8, verify, verifyLeaf } from "./verify.js";
+import { BLOCK, CHECKS, GRANT, RECEIPTS, RECORD_PART, REQUEST, SHARING, STATEMENTS, STATE_PART } from "./verify.js";
+import { arrayOf, bytes, fields, hex, isSigned, itemOf, join, members, number, oneOf, optional } from "./verify.js";
+import { readHeader, readRecord, require, sha, stateValue, unhex, unpack, utf8, verify, verifyLeaf } from "./verify.js";
 
 const FILE_CHUNK_BYTES = 1024 * 1024;
 const CALL_MEDIA_TYPE = "application/vnd.concordat.response";
 const ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack";
 const REPORTED_ID_SUFFIX = "reported";
 
-const ACKNOWLEDGEMENT = fields("tag exchange_id receipt_record request response outcome_record");
+const ACKNOWLEDGEMENT = itemOf("exchange_id receipt_record request response outcome_record");
 const DATASET = fields(
   "publisher offer title fields subject_field document version status changed_height derivations " +
     "about subject_kinds change_field pinned service earlier_retentions translations nested_since " +
     "in_use removed",
-  { offer: fields("name classification sharing authoritative co_approvers derived_from delivery retention_ms") },
+  {
+    offer: fields("name classification sharing authoritative co_approvers derived_from delivery retention_ms", {
+      sharing: SHARING, delivery: oneOf("nodes external"),
+    }),
+  },
 );
 const KEY_STATE = fields("department holder since_height revoked_height host");
-const VOID = fields("tag exchange_id receipt_record delivered_bytes reason");
+const VOID = itemOf("exchange_id receipt_record delivered_bytes reason");
 const WRITE_OUTCOME = fields("request outcome status response", {
   request: fields("write_id grant_id consumer application dataset operation node_id exchange_id call"),
+  outcome: oneOf("completed rejected unknown"),
 });
+const SUMMARY = fields("lines", { lines: arrayOf(fields("grant_id count items_root")) });
+const AMENDMENT = fields("grant_id request");
 
 function string(value) {
   require(typeof value === "string", "wrong-members");
@@ -36,10 +43,7 @@ const sizedBytes = (size) => (value) => {
   return bytes(value);
 };
 const blinding = sizedBytes(32);
-function actorKind(value) {
-  require(["authenticated", "named", "application"].includes(value), "damaged");
-  return value;
-}
+const actorKind = oneOf("authenticated named application");
 const ITEM_PART = members(STATEMENTS.get("receipt"));
 const SIGNED_ITEM_PART = members({ ...STATEMENTS.get("receipt"), key_state: STATE_PART });
 const REQUEST_SIGNATURE = members({
@@ -122,7 +126,7 @@ async function verifyTerms(trust, { certificate, statement }, grantValues, versi
   const [count, roots] = unpack(await listHead(events.map((event) => event.record_id)));
   requirePart(count === grant.events);
   requireEqual(join(...roots), join(...grantValues[19][1])); // the roots in the head of `events`
-  const amendments = events.filter(({ kind }) => kind === "grant.amend").map(({ body }) => body[1]);
+  const amendments = events.filter(({ kind }) => kind === "grant.amend").map(({ body }) => AMENDMENT(body).request);
   return REQUEST([events[0].body, ...amendments][version - 1]);
 }
 
@@ -149,7 +153,7 @@ async function verifyReplies(trust, { certificate, statement }, receipt) {
   const verifyReply = async (part, kind, tag, parse) => {
     const record = await readRecord(trust, certificate, part.record);
     requirePart(record.kind === kind);
-    const [grantId, count, root] = record.body[0][part.line];
+    const { grant_id: grantId, count, items_root: root } = SUMMARY(record.body).lines[part.line];
     await verifyLeaf(part.item, part.item_index, count, part.path, root);
     const item = parse(unpack(part.item));
     requirePart(item.tag === tag);
@@ -213,16 +217,14 @@ CHECKS.bundle = async (trust, proof, { state_root: root }) => {
   const { firstLedgerId } = trust;
   const receipt = await CHECKS.receipt(trust, { certificate, statement: statement.receipt });
   const { body, leaf_index: index, ledger_id: ledgerId } = await readRecord(trust, certificate, statement.receipt.record);
-  const { version, mode } = RECEIPT_LINE(body[0][statement.receipt.line]);
-  const header = HEADER(unpack(statement.block.header));
-  const end = header.tree_size + header.record_count;
-  await verifyLeaf(statement.block.header, end, certificate.tree_size, statement.block.path, certificate.root);
-  requirePart(header.tree_size <= index && index < end);
+  const { version, mode } = RECEIPTS(body).lines[statement.receipt.line];
+  const header = await readHeader(certificate, statement.block);
+  requirePart(header.tree_size <= index && index < header.tree_size + header.record_count);
+  const { ack, voided, write } = await verifyReplies(trust, proof, receipt);
   const grantValues = await stateValue(root, "grant/", hex(receipt.grant_id), statement.grant);
   const [grant, terms] = [GRANT(grantValues), await verifyTerms(trust, proof, grantValues, version)];
   await verifyKey(root, utf8.encode(`dataset/${terms.provider}/${terms.dataset}`), statement.dataset);
   const { offer, title, service, translations } = DATASET(unpack(statement.dataset.value));
-  const { ack, voided, write } = await verifyReplies(trust, proof, receipt);
   const signed = statement.request_signature;
   if (signed) await verifyRequestSignature(signed, ledgerId, grant.consumer, version, receipt);
   const [{ response }, opened] = [write ?? receipt, statement.openings.response];

@@ -27,9 +27,24 @@ export class Unchecked extends CodedError {}
 /** Former voters signed the file. `values` has its `tree_size`, and the `anchor` that was used. */
 export class Unconfirmed extends Unchecked {}
 
+/** Only a later version can verify the file. What all versions have in common is valid (part 15). */
+export class Newer extends Unchecked {}
+
 export const require = (condition, code, values) => {
   if (!condition) throw new InvalidProof(code, values);
 };
+
+const requireKnown = (isKnown) => {
+  if (!isKnown) throw new Newer("newer-version");
+};
+
+async function ignoreNewer(check) {
+  try {
+    await check();
+  } catch (error) {
+    if (!(error instanceof Newer)) throw error;
+  }
+}
 
 // Bytes and text
 
@@ -106,17 +121,38 @@ export function unpack(bytes, { isData = false } = {}) {
 /** Returns a parser for an array with these fields. `inner` parses nested ones. */
 export const fields = (names, inner = {}) => (values) => {
   const all = names.split(" ");
-  require(values.length === all.length, "wrong-fields");
+  require(Array.isArray(values) && values.length >= all.length, "wrong-fields");
+  requireKnown(values.length === all.length);
   const read = (name, value) => (value !== null && inner[name] ? inner[name](value) : value);
   return Object.fromEntries(all.map((name, i) => [name, read(name, values[i])]));
 };
 export const arrayOf = (read) => (values) => values.map((value) => read(value));
 
-/** Rejects an array if the format version at this index is unsupported. */
-const versioned = (i, read) => (values) => {
-  require(!(values[i] > 1), "unsupported-version");
+/** Returns a parser for an enumeration, to which a later version may add. */
+export const oneOf = (choices) => (value) => {
+  require(typeof value === "string", "unsupported-value");
+  requireKnown(choices.split(" ").includes(value));
+  return value;
+};
+
+/** Like `fields`, but the result stays an array. */
+export const tuple = (names, inner) => (values) => {
+  fields(names, inner)(values);
+  return values;
+};
+
+/** Returns a parser that first checks the version numbers at these indexes, which decide the layout. */
+const versioned = (indexes, read) => (values) => {
+  requireKnown(!indexes.some((i) => values[i] > 1));
   return read(values);
 };
+
+/** Returns a parser for an item of an exchange record. A later version may add tags. */
+export const itemOf = (names) => (values) => {
+  requireKnown(!(values[0] > ITEM_TAG_MAX));
+  return fields(`tag ${names}`)(values);
+};
+const ITEM_TAG_MAX = 4;
 
 // Parts 2, 3, 4, 9 and 10
 
@@ -125,28 +161,53 @@ const GENESIS_FIELDS = "version title created_ms departments voters settings sui
 const DEPARTMENTS = {
   departments: arrayOf(fields("department title record_keys nodes recovery_key translations", { nodes: arrayOf(NODE) })),
 };
-const GENESIS = versioned(0, fields(GENESIS_FIELDS, DEPARTMENTS));
-const SUCCESSOR_GENESIS = versioned(0, fields(`${GENESIS_FIELDS} continues`, DEPARTMENTS));
-export const HEADER = versioned(1, fields(
-  "tag version ledger_id height previous_hash term entry_hash time_ms tree_size tree_root " +
-    "state_root voters record_count",
-));
-const RECORD = versioned(0, fields(
+const GENESIS = versioned([0, 6], fields(GENESIS_FIELDS, DEPARTMENTS));
+const SUCCESSOR_GENESIS = versioned([0, 6], fields(`${GENESIS_FIELDS} continues`, DEPARTMENTS));
+const HEADER_FIELDS =
+  "tag version ledger_id height previous_hash term entry_hash time_ms tree_size tree_root state_root voters record_count";
+const HEADER = versioned([1], fields(HEADER_FIELDS));
+/** Parses a header of any version. These fields mean the same in all. */
+const KNOWN_HEADER = (values) => fields(HEADER_FIELDS)(values.slice(0, HEADER_FIELDS.split(" ").length));
+export const RECORD_KINDS =
+  "consent.give consent.withdraw consortium.ballot consortium.propose consortium.withdraw " +
+    "dataset.change dataset.publish dataset.withdraw document.publish emergency.confirm emergency.review " +
+    "emergency.start exchange.acknowledgements exchange.denials exchange.receipts exchange.voids " +
+    "grant.accept grant.amend grant.answer grant.approve grant.ask grant.defer grant.forbid grant.permit " +
+    "grant.refuse grant.request grant.resume grant.retract grant.revoke grant.suspend grant.withdraw " +
+    "key.add key.recover key.revoke node.admin-event node.move node.supports policy.publish " +
+    "policy.withdraw retention.destroyed retention.expire retention.hold retention.release subjects.index " +
+    "subjects.key subjects.recount write.outcome write.request";
+const RECORD = versioned([0], fields(
   "version ledger_id kind department actor key created_ms valid_until_ms nonce body attached",
+  { kind: oneOf(RECORD_KINDS), attached: tuple("form digest count size_bytes", { form: oneOf("items document") }) },
 ));
-export const RECEIPT_LINE = fields(
+export const RECEIPT_MODE = oneOf("export lookup read search write");
+const RECEIPT_LINE = fields(
   "grant_id version purpose legal_basis count rows size_bytes items_root subjects_epoch mode",
+  { mode: RECEIPT_MODE },
 );
-const RECEIPT = fields(
-  "tag exchange_id request response case rows size_bytes subjects subjects_root actor application",
+export const RECEIPTS = fields("lines", { lines: arrayOf(RECEIPT_LINE) });
+const RECEIPT = itemOf(
+  "exchange_id request response case rows size_bytes subjects subjects_root actor application",
 );
 const EVENT = fields("height time_ms department actor");
 const COUNTS = fields("exchanges rows size_bytes");
+const ROW_FILTER = arrayOf(tuple("field operator values", { operator: oneOf("= < <= > >= in") }));
+export const SHARING = oneOf("open conditional closed");
 export const REQUEST = fields(
   "provider dataset fields purpose description legal_basis legal_reference valid_from_ms " +
     "valid_until_ms limits onward disclosure deferred_until_ms modes row_filter applications",
-  { limits: fields("exchanges_max rows_max size_bytes_max rate hours subjects_max") },
+  {
+    limits: fields("exchanges_max rows_max size_bytes_max rate hours subjects_max", {
+      rate: tuple("exchanges window_ms"), hours: tuple("from_minute until_minute utc_offset"),
+    }),
+    disclosure: oneOf("open folded deferred"),
+    modes: arrayOf(oneOf("call export lookup search")),
+    row_filter: ROW_FILTER,
+  },
 );
+const DECISIONS = arrayOf(tuple("reason event"));
+const LIST_COUNT = (values) => fields("count hashes")(values).count;
 export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
@@ -154,14 +215,24 @@ export const GRANT = fields(
     "searches exports exported_ms coverage tag_epochs expiry holds margin_ms earlier_terms",
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
+    status: oneOf("requested approved suspended refused revoked withdrawn"),
+    pending: tuple("version request sharing stage approved_by requested clock_from_ms allowed", {
+      request: REQUEST, sharing: SHARING, stage: oneOf("received in-review information-asked"), allowed: REQUEST,
+    }),
+    emergency: tuple("situation confirmed review_due_ms review", {
+      review: tuple("verdict findings event", { verdict: oneOf("justified unjustified") }),
+    }),
+    events: LIST_COUNT, receipts: LIST_COUNT, original_request: REQUEST,
+    deferral: tuple("until_ms reason event"), also_suspended: DECISIONS, holds: DECISIONS,
+    coverage: oneOf("full partial none"),
+    tag_epochs: arrayOf(tuple("period until_ms")),
     expiry: fields("period epoch until_ms event"),
-    earlier_terms: fields("fields row_filter description legal_reference"),
-    events: ([count]) => count, receipts: ([count]) => count,
+    earlier_terms: fields("fields row_filter description legal_reference", { row_filter: ROW_FILTER }),
   },
 );
 const CONSENT_TERMS = fields("consent_id grant_id grant_version fields purpose description valid_until_ms blinding");
 const CONSENT = fields("consent_id grant_id terms registration expires_ms given withdrawn withdrawal_record withdrawal_reason is_replaced", {
-  given: EVENT, withdrawn: EVENT,
+  given: EVENT, withdrawn: EVENT, withdrawal_reason: oneOf("lost requested unverifiable"),
 });
 const REGISTRATION = fields("ended_ms");
 
@@ -179,15 +250,25 @@ export const bytes = (value) => {
   require(btoa(atob(value)) === value, "damaged");
   return unbase64(value);
 };
-const literal = (wanted) => (value) => require(value === wanted, "wrong-format", { wanted });
+const isNewerFormat = (declared, wanted) => {
+  const [, name, version] = /^(.*)\/([1-9][0-9]{0,8})$/.exec(declared) ?? [];
+  return wanted.startsWith(`${name}/`) && Number(version) > Number(wanted.split("/").at(-1));
+};
+
+/** Whether `members` has skipped an unknown member since `readFile` began. Parsing is synchronous. */
+let hasUnknownMember = false;
+
 export const members = (schema) => (value) => {
-  require(Object.keys(value).join() === Object.keys(schema).join(), "wrong-members");
-  return Object.fromEntries(Object.keys(schema).map((name) => [name, schema[name](value[name])]));
+  const known = Object.keys(value).filter((name) => Object.hasOwn(schema, name));
+  require(known.join() === Object.keys(schema).join(), "wrong-members");
+  hasUnknownMember ||= known.length < Object.keys(value).length;
+  return Object.fromEntries(known.map((name) => [name, schema[name](value[name])]));
 };
 export const optional = (parse) => (value) => (value === null ? null : parse(value));
 
 export const RECORD_PART = members({ leaf: bytes, leaf_index: number, path: bytes });
 export const STATE_PART = members({
+  key: bytes,
   value: optional(bytes),
   siblings: bytes,
   other: optional(members({ key_hash: bytes, value_hash: bytes })),
@@ -201,25 +282,23 @@ export const STATEMENTS = new Map(Object.entries({
   grant: { grant_id: id, state: STATE_PART },
   consent: { terms: bytes, state: STATE_PART, grant: STATE_PART, registration: STATE_PART },
 }));
-const PROOF = members({
-  format: literal("concordat/proof/1"),
-  ledger_id: id,
-  certificate: CERTIFICATE,
-  block: BLOCK,
+const STATEMENT_KINDS = oneOf("record receipt receipts grant consent access-log omission bundle");
+const ENVELOPE = { ledger_id: id, certificate: CERTIFICATE, block: BLOCK };
+const PROOF = {
+  ...ENVELOPE,
   statement(value) {
-    const schema = STATEMENTS.get(value.kind);
+    const schema = STATEMENTS.get(STATEMENT_KINDS(value.kind));
     require(schema, "unsupported-statement");
     return members({ kind: String, ...schema })(value);
   },
-});
+};
 const CHANGE = { certificate: CERTIFICATE, block: BLOCK };
-const VOTERS = members({
-  format: literal("concordat/voters/1"),
+const VOTERS = {
   ledger_id: id,
   changes: arrayOf(members({ ...CHANGE, nodes: arrayOf(members({ node_id: id, state: STATE_PART })) })),
   anchor: members(CHANGE),
   consistency: optional(members({ tree_size: number, path: bytes })),
-});
+};
 
 /** Decodes a file's bytes, undoing what mail programs and shells do, like `ledger.text_files`. */
 export function decodeText(data) {
@@ -230,10 +309,15 @@ export function decodeText(data) {
   return `${text.slice(0, end)}\n`;
 }
 
-function readFile(text, parse) {
+/** Returns a file's known members, and whether it has others. */
+function readFile(text, wanted, schema) {
   const value = JSON.parse(text);
   require(`${JSON.stringify(value, null, 1)}\n` === text, "non-canonical-json");
-  return parse(value);
+  requireKnown(!isNewerFormat(value.format, wanted));
+  require(value.format === wanted, "wrong-format", { wanted });
+  hasUnknownMember = false;
+  const content = members({ format: String, ...schema })(value);
+  return { content, hasUnknownMember };
 }
 
 // Hashes and signatures: parts 1, 5 and 7
@@ -294,13 +378,18 @@ export async function stateRoot(keyHash, hash, siblings) {
   return hash;
 }
 
-/** Verifies and decodes the state value at prefix + ID. */
-export async function stateValue(root, prefix, keyId, { value, siblings, other }) {
+async function verifyValue(root, { key, value, siblings, other }) {
   require(value && !other, "unknown-id");
-  const keyHash = await hashKey(join(utf8.encode(prefix), unhex(keyId)));
+  const keyHash = await hashKey(key);
   const hash = await stateRoot(keyHash, await sha([1], keyHash, await sha(value)), siblings);
   require(equal(hash, root), "not-in-state");
-  return unpack(value);
+}
+
+/** Verifies and decodes the state value at prefix + ID. */
+export async function stateValue(root, prefix, keyId, part) {
+  await verifyValue(root, part);
+  require(equal(part.key, join(utf8.encode(prefix), unhex(keyId))), "not-in-state");
+  return unpack(part.value);
 }
 
 const LOW_ORDER = [
@@ -323,18 +412,21 @@ export async function isSigned(key, message, signature) {
 
 // Voters
 
+const GENESIS_FORMAT = "genesis/5";
+
 /** Verifies the genesis file and the voter chain, and returns the trust root. */
 async function loadTrust(genesis, voters) {
   const { concordat, genesis: encoded, signatures, ...file } = JSON.parse(genesis);
-  require(!["genesis/1", "genesis/2", "genesis/3", "genesis/4"].includes(concordat), "unsupported-version");
+  requireKnown(!isNewerFormat(concordat, GENESIS_FORMAT));
+  require(concordat === GENESIS_FORMAT || !/^genesis\/\d$/.test(concordat), "older-version");
   const raw = unbase64(encoded);
   const values = unpack(raw);
-  const isSuccessor = values.length === 10;
+  const isSuccessor = values.length > GENESIS_FIELDS.split(" ").length;
   const config = (isSuccessor ? SUCCESSOR_GENESIS : GENESIS)(values);
-  require(config.suite === 1, "unsupported-version");
+  require(config.suite === 1, "invalid-genesis");
   const ledgerId = await sha(raw);
   const fingerprint = await fingerprintOf(ledgerId);
-  const isGenesis = concordat === "genesis/5" && file.fingerprint === fingerprint;
+  const isGenesis = concordat === GENESIS_FORMAT && file.fingerprint === fingerprint;
   const [count, all] = [signatures.length, config.departments.length];
   const enough = isSuccessor ? 2 * count > all && count <= all : count === all;
   require(isGenesis && enough, "invalid-genesis");
@@ -362,7 +454,12 @@ async function loadTrust(genesis, voters) {
     valid += 1;
   }
   require(valid === count, "unknown-genesis-signer");
-  if (voters) await applyChain(trust, readFile(voters, VOTERS));
+  requireKnown(Object.keys(file).every((name) => ["fingerprint", "continues"].includes(name)));
+  if (voters) {
+    const chain = readFile(voters, "concordat/voters/1", VOTERS);
+    requireKnown(!chain.hasUnknownMember);
+    await applyChain(trust, chain.content);
+  }
   return trust;
 }
 
@@ -412,7 +509,7 @@ async function confirmCheckpoint({ anchor, changes }, checkpoint) {
 
 /** Verifies a block. Returns its header, the voters after it, and its eligible signers. */
 async function verifyBlock(trust, { height, tree_size: size, root, signers }, block) {
-  const header = HEADER(unpack(block.header));
+  const header = KNOWN_HEADER(unpack(block.header));
   const matches =
     header.tag === 2 &&
     header.height === height &&
@@ -453,6 +550,25 @@ export async function readRecord(trust, { tree_size: size, root }, { leaf, leaf_
   return { ...record, record_id: recordId, leaf_index: index };
 }
 
+/** Verifies that a block header is in the certified tree, and returns it. */
+export async function readHeader({ tree_size: size, root }, { header, path }) {
+  const { tree_size, record_count } = KNOWN_HEADER(unpack(header));
+  await verifyLeaf(header, tree_size + record_count, size, path, root);
+  return HEADER(unpack(header));
+}
+
+/** Verifies the records, block headers and state values anywhere in a statement of any version. */
+async function verifyParts(trust, certificate, header, value) {
+  if (value === null || typeof value !== "object") return;
+  const has = (names) => names.split(" ").every((name) => Object.hasOwn(value, name));
+  await ignoreNewer(async () => {
+    if (has("leaf leaf_index path")) await readRecord(trust, certificate, RECORD_PART(value));
+    else if (has("header path")) await readHeader(certificate, BLOCK(value));
+    else if (has("key value siblings other") && value.value) await verifyValue(header.state_root, STATE_PART(value));
+  });
+  for (const inner of Object.values(value)) await verifyParts(trust, certificate, header, inner);
+}
+
 export const CHECKS = {
   async record(trust, { certificate, statement }) {
     const record = await readRecord(trust, certificate, statement.record);
@@ -462,10 +578,10 @@ export const CHECKS = {
   async receipt(trust, { certificate, statement }) {
     const record = await readRecord(trust, certificate, statement.record);
     require(record.kind === "exchange.receipts", "no-receipts");
-    const line = RECEIPT_LINE(record.body[0][statement.line] ?? []);
-    const { item, item_index: index, path } = statement;
-    await verifyLeaf(item, index, line.count, path, line.items_root);
-    const { tag, ...receipt } = RECEIPT(unpack(item));
+    const line = RECEIPTS(record.body).lines[statement.line];
+    require(line, "not-a-receipt");
+    await verifyLeaf(statement.item, statement.item_index, line.count, statement.path, line.items_root);
+    const { tag, ...receipt } = RECEIPT(unpack(statement.item));
     require(tag === 1, "not-a-receipt");
     const { record_id, department: provider } = record;
     return { ...receipt, grant_id: line.grant_id, record_id, provider };
@@ -493,7 +609,7 @@ export const CHECKS = {
 
 /**
  * Verifies a proof and returns its facts, with IDs in hex, and the `anchor` that confirms it, whose
- * height is 0 for the genesis. Throws InvalidProof, Unconfirmed or Unchecked.
+ * height is 0 for the genesis. Throws InvalidProof, Unconfirmed, Newer or Unchecked.
  * For an access log, which can take many seconds, `onProgress` gets the share that is done, from 0 to 1.
  * Strings in the result are untrusted: never render them as HTML.
  */
@@ -504,27 +620,47 @@ export async function verify(proof, genesis, voters = null, onProgress = () => {
     throw new Unchecked("unsupported-browser");
   }
   try {
-    const content = readFile(proof, PROOF);
-    const trust = await loadTrust(genesis, voters);
-    require(content.ledger_id === hex(trust.ledgerId), "wrong-ledger");
-    const block = await verifyBlock(trust, content.certificate, content.block);
-    const facts = await CHECKS[content.statement.kind](trust, content, block.header, onProgress);
-    const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
-    return {
-      anchor: await confirmCheckpoint(trust, content.certificate),
-      fingerprint: trust.fingerprint,
-      kind: content.statement.kind,
-      height: content.certificate.height,
-      time_ms: block.header.time_ms,
-      voters: block.voters.map((node) => ({
-        department: trust.departments.get(node) ?? `node ${node.slice(0, 16)}…`,
-        signed: signed.has(node),
-      })),
-      facts: toJson(facts),
-    };
+    try {
+      return await verifyProof(proof, genesis, voters, onProgress);
+    } catch (error) {
+      if (error instanceof Newer) await verifyEnvelope(JSON.parse(proof), await loadTrust(genesis, voters));
+      throw error;
+    }
   } catch (error) {
     throw error instanceof CodedError ? error : new InvalidProof("damaged", {}, { cause: error });
   }
+}
+
+/** Verifies what the proofs of all versions have in common, so that a forgery is not called newer. */
+async function verifyEnvelope(file, trust) {
+  const { ledger_id, certificate, block } = members(ENVELOPE)(file);
+  require(ledger_id === hex(trust.ledgerId), "wrong-ledger");
+  const { header } = await verifyBlock(trust, certificate, block);
+  await verifyParts(trust, certificate, header, file.statement);
+  await confirmCheckpoint(trust, certificate);
+}
+
+async function verifyProof(proof, genesis, voters, onProgress) {
+  const { content, hasUnknownMember: isNewer } = readFile(proof, "concordat/proof/1", PROOF);
+  const trust = await loadTrust(genesis, voters);
+  require(content.ledger_id === hex(trust.ledgerId), "wrong-ledger");
+  const block = await verifyBlock(trust, content.certificate, content.block);
+  const header = HEADER(unpack(content.block.header));
+  const facts = await CHECKS[content.statement.kind](trust, content, header, onProgress);
+  requireKnown(!isNewer);
+  const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
+  return {
+    anchor: await confirmCheckpoint(trust, content.certificate),
+    fingerprint: trust.fingerprint,
+    kind: content.statement.kind,
+    height: content.certificate.height,
+    time_ms: header.time_ms,
+    voters: block.voters.map((node) => ({
+      department: trust.departments.get(node) ?? `node ${node.slice(0, 16)}…`,
+      signed: signed.has(node),
+    })),
+    facts: toJson(facts),
+  };
 }
 
 function toJson(value) {

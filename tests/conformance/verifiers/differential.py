@@ -13,12 +13,13 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any
 
-from concordat_client import proofs, trust
+from concordat_client import errors, proofs, trust
 from concordat_client.errors import InvalidProof as ClientRefuses
 from support.browser_verifier import is_same
 
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import VerifiedProof, check_proof
+from ledger.errors import NewerVersion
 from ledger.genesis import GenesisFile
 
 
@@ -38,9 +39,9 @@ class VerifierComparison:
         """Assert that both verifiers agree, and return whether they accept the proof."""
         by_auditor: VerifiedProof | None = None
         by_client: proofs.VerifiedProof | None = None
-        with suppress(InvalidProof):
+        with suppress(InvalidProof, NewerVersion):
             by_auditor = check_proof(proof, self._genesis, self._voters)
-        with suppress(ClientRefuses):
+        with suppress(ClientRefuses, errors.NewerVersion):
             by_client = proofs.check_proof(proof, self._trust)
         assert (by_auditor is None) == (by_client is None), f"one accepts, one refuses: {proof!r}"
         if by_auditor is not None and by_client is not None:

@@ -4,7 +4,7 @@ Honest voters only certify what the contracts accept, so their proofs never cont
 values. These proofs put such values behind valid signatures.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack
@@ -30,6 +30,7 @@ class ForgedBlock:
         state: Mapping[bytes, bytes] | None = None,
         leaves: Sequence[bytes] = (),
         time_ms: int = START_MS,
+        change_header: Callable[[bytes], bytes] = bytes,
     ) -> None:
         self._state = dict(state or {b"x": b""})
         no_pages: dict[bytes, bytes] = {}
@@ -49,7 +50,7 @@ class ForgedBlock:
             voters=VoterSets(consortium.genesis_file.genesis.voters),
             record_count=len(leaves),
         )
-        self._leaves = [*leaves, encode(header)]
+        self._leaves = [*leaves, change_header(encode(header))]
         self._hashes = [leaf_hash(leaf) for leaf in self._leaves]
         size, root = len(self._leaves), root_of(self._hashes)
         cosignatures = [
@@ -90,7 +91,7 @@ class ForgedBlock:
         other = proof.other and files.NeighbourLeafPart(
             proof.other.key_hash, proof.other.value_hash
         )
-        return files.StatePart(self._state.get(key), b"".join(proof.siblings), other)
+        return files.StatePart(key, self._state.get(key), b"".join(proof.siblings), other)
 
     def proof(self, statement: files.Statement) -> bytes:
         """Return a proof file that contains `statement`."""

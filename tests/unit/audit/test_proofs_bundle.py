@@ -114,8 +114,8 @@ def test_parts_of_two_exchanges_cannot_be_mixed() -> None:
 def test_named_official_cannot_be_opened_as_another_kind() -> None:
     ledger = create_ledger()
     bundle = ledger.prove(ledger.exchange("A-1"))
-    kinds = (b'"authenticated"', b'"application"', b'"other"')
-    assert describe(ledger, *(bundle.replace(b'"named"', kind) for kind in kinds)) == [None] * 3
+    kinds = (b'"authenticated"', b'"application"')
+    assert describe(ledger, *(bundle.replace(b'"named"', kind) for kind in kinds)) == [None] * 2
 
 
 def test_first_chunk_of_a_file_cannot_be_hidden_as_a_head() -> None:

@@ -141,11 +141,6 @@ def test_file_is_rejected_for_size_format_or_encoding(forger: Forger) -> None:
     for refused, why, remedy in (
         (lambda: accept(data, size - 1), f"{size} bytes, at most {size - 1} are", PROOF_REMEDY),
         (lambda: accept(b"{"), "Input data was truncated", FILE_REMEDY),
-        (
-            lambda: accept(data.replace(b"proof/1", b"proof/2")),
-            "this version does not know its format concordat/proof/2",
-            "Install a newer version of Concordat.",
-        ),
         (lambda: accept(data[:-1]), "it is not canonically encoded", FILE_REMEDY),
         (lambda: parse_proof(data + b"\n"), "it is not canonically encoded", FILE_REMEDY),
     ):

@@ -132,7 +132,7 @@ def corrupted(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
         (b"\xff", "JSON is malformed|utf-8|invalid"),
         (bytes(5 * 1024 * 1024), "at most"),
         (corrupted(concordat="genesis/6"), "genesis/6"),
-        (corrupted(extra=1), "unknown field"),
+        (corrupted(extra=1), "does not know its member 'extra'"),
         (corrupted(fingerprint="0"), "fingerprint"),
         (corrupted(genesis="é"), "base64"),
         (corrupted(genesis="AAA"), "base64"),

@@ -7,7 +7,7 @@
 import { verifyAnchored } from "./anchor.js";
 import { ring } from "./ring.js";
 import { formatEnd, formatTime } from "./times.js";
-import { InvalidProof, Unconfirmed, decodeText, verify } from "./verify.js";
+import { InvalidProof, Newer, Unconfirmed, decodeText, verify } from "./verify.js";
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024;
 
@@ -331,6 +331,7 @@ async function check(file) {
     if (error instanceof InvalidProof) showFailure("refused", reason(error), "download-again");
     else if (error instanceof Unconfirmed)
       showFailure("unconfirmed", reason(error), "ask-node", ["anchor", describeAnchor(error.values.anchor)]);
+    else if (error instanceof Newer) showFailure("unchecked", reason(error), "use-newer");
     else showFailure("unchecked", reason(error), "use-command");
   }
 }

@@ -45,7 +45,7 @@ REASONS = {
     "invalid-number": N_("A number is invalid."),
     "invalid-id": N_("An ID is invalid."),
     "damaged": N_("The file is damaged."),
-    "wrong-format": N_("The file is not in the format {wanted}, or has a newer version."),
+    "wrong-format": N_("The file is not in the format {wanted}."),
     "wrong-members": N_("The file does not have the expected JSON members."),
     "unsupported-statement": N_(
         "Only proofs of records, receipts, grants and consents can be verified here."
@@ -57,7 +57,8 @@ REASONS = {
     "not-in-ledger": N_("The entry is not in the ledger that the voters signed."),
     "unknown-id": N_("The ledger has no entry with this ID."),
     "not-in-state": N_("The entry is not in the state that the voters signed."),
-    "unsupported-version": N_("The file is from another version of Concordat than this verifier."),
+    "older-version": N_("The file is from an older version of Concordat."),
+    "newer-version": N_("The file seems to be from a newer version of Concordat."),
     "invalid-genesis": N_("The genesis file is invalid, or too few departments signed it."),
     "missing-founder-signature": N_("{department} did not sign the genesis."),
     "unknown-genesis-signer": N_("The genesis has a signature that is not a founder’s."),

@@ -14,7 +14,7 @@ def test_every_error_code_has_message(project: Path) -> None:
     )
     source = "".join(each.read_text(encoding="utf-8") for each in scripts)
     raised = (
-        r'(?:require\(.*, |new (?:InvalidProof|Unchecked|Unconfirmed)\()"([^"]+)"(?:, {.*})?\);$'
+        r'(?:require\(.*, |new (?:InvalidProof|Newer|Unchecked|Unconfirmed)\()"([^"]+)"(?:, {.*})?\);$'
     )
     assert set(re.findall(raised, source, re.MULTILINE)) == set(REASONS)
 
