@@ -17,6 +17,7 @@ from ledger.anchors import Anchor
 from ledger.blocks import VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint, parse_certificate
 from ledger.codec import encode
+from ledger.errors import NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.types import Height, LeafIndex
 
@@ -342,3 +343,31 @@ def test_trusted_checkpoint_only_advances_and_reports_corruption(tmp_path: Path)
     next(tmp_path.iterdir()).write_text("{")
     with pytest.raises(CheckpointStoreCorrupt):
         memory.load(bytes(32))
+
+
+def make_last_header_look_newer(store: MemoryStore) -> None:
+    key = max(key for key in store.values if key.startswith(store_keys.LEAF))
+    tag, version, *rest = msgspec.msgpack.decode(store.values[key])
+    store.values[key] = msgspec.msgpack.encode([tag, version + 1, *rest])
+
+
+def test_newer_leaf_without_a_vote_for_new_rules_is_a_finding(
+    store: MemoryStore, genesis: GenesisFile
+) -> None:
+    make_last_header_look_newer(store)
+    assert [finding.code for finding in audited(store, genesis).findings] == ["malformed-leaf"]
+
+
+def test_level_without_state_asks_for_newer_version(
+    store: MemoryStore, genesis: GenesisFile
+) -> None:
+    make_last_header_look_newer(store)
+    with pytest.raises(NewerVersion):
+        Verifier(genesis, store, level="signatures").run()
+
+
+def test_newer_leaf_does_not_hide_earlier_finding(store: MemoryStore, genesis: GenesisFile) -> None:
+    make_last_header_look_newer(store)
+    store.damages.append(("000003.log", "a checksum differs"))
+    result = Verifier(genesis, store, level="signatures").run()
+    assert [finding.code for finding in result.findings] == ["file-corrupt"]
