@@ -14,7 +14,7 @@ The verifiers, which decide what is valid:
 The code around them:
 
     openings    the openings of commitments that a provider discloses to an auditor
-    export      writes a ledger as static files (C2SP tlog-tiles)
+    export      writes a ledger as static files (C2SP tlog-tiles, and `export_files`)
     sources/    reads a ledger from a data directory, a ledger export or a running node
     sql/        turns a ledger into DuckDB tables, and defines the named queries
     mirror/     keeps a verified local copy of a ledger, with those tables

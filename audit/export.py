@@ -3,16 +3,24 @@
     checkpoint                    the newest certificate as a signed note
     tile/<level>/<index>          hash tiles (c2sp.org/tlog-tiles); partial tiles end in .p/<width>
     tile/entries/<index>          entry bundles with the leaves, named the same way
+    tile/attachments/<index>      the available attachments that match those leaves
+    certificates/<height>         all retained certificates up to the checkpoint at that height
     genesis.json                  the genesis file
-    certificates/<height>         every retained certificate, in its native encoding
-    attached/<leaf index>         the available attachments that match their records
 
-The last three are additions that full verification needs. Any web server can serve an export. The
-tiles are computed from the leaves, and the export fails unless they hash to the certified root.
+The last three are additions that full verification needs (`audit.export_files`). The checkpoint
+determines every path, so any web server can serve an export. The tiles are computed from the
+leaves, and the export fails unless they hash to the certified root.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
 
+from audit.export_files import (
+    attachments_path,
+    certificates_path,
+    encode_attachment_sizes,
+    encode_certificate,
+)
 from audit.leaves import iter_all_leaves
 from contracts.ledger_reader import read_attachment
 from ledger import store_keys
@@ -29,11 +37,13 @@ from ledger.tree import (
     RightEdge,
     encode_entries,
     entries_path,
-    index_path,
     leaf_hash,
     tile_path,
 )
 from ledger.types import Height, LeafIndex, TreeSize
+
+ExportFile: TypeAlias = tuple[str, Iterable[bytes]]
+"""The path of a file, and its content in pieces."""
 
 
 class ExportError(Exception):
@@ -44,7 +54,7 @@ class ExportError(Exception):
         self.remedy = remedy
 
 
-def export_ledger(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
+def export_ledger(source: KeyValueReader, genesis: GenesisFile) -> Iterator[ExportFile]:
     """Yield the path and content of each file of a ledger export, with the checkpoint last.
 
     Raises:
@@ -60,20 +70,10 @@ def export_ledger(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tupl
         raise ExportError(
             "the genesis file belongs to another ledger", "Pass this ledger's genesis file."
         )
-    yield "genesis.json", genesis.to_json()
+    yield "genesis.json", [genesis.to_json()]
     yield from _iter_tiles(source, newest)
-    for certificate in certificates:
-        yield f"certificates/{certificate.height}", certificate.to_bytes()
-    stop = store_keys.attached_key(LeafIndex(newest.tree_size))
-    for key, _ in source.scan(store_keys.ATTACHED, stop):
-        index = store_keys.read_number(key[1:])
-        leaf = source.get(store_keys.leaf_key(LeafIndex(index)))
-        if leaf is None or isinstance(parse_any_leaf(leaf), BlockHeader):
-            continue
-        attached = read_attachment(source, index, parse_leaf(leaf))
-        if attached is not None:
-            yield f"attached/{index_path(index)}", attached
-    yield "checkpoint", newest.to_note().to_bytes()
+    yield certificates_path(newest.height), map(encode_certificate, certificates)
+    yield "checkpoint", [newest.to_note().to_bytes()]
 
 
 def _iter_certificates(source: KeyValueReader) -> Iterator[Certificate]:
@@ -90,7 +90,7 @@ def _iter_certificates(source: KeyValueReader) -> Iterator[Certificate]:
             yield certificate
 
 
-def _iter_tiles(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[str, bytes]]:
+def _iter_tiles(source: KeyValueReader, certificate: Certificate) -> Iterator[ExportFile]:
     edge = RightEdge(TreeSize(0), [])
     tree = CompactRange()
     bundle: list[bytes] = []
@@ -101,7 +101,7 @@ def _iter_tiles(source: KeyValueReader, certificate: Certificate) -> Iterator[tu
             continue
         tree, files = _append_full_bundle(edge, tree, bundle)
         yield from files
-        yield entries_path(index=index), encode_entries(bundle)
+        yield from _iter_bundles(source, index, bundle)
         bundle = []
         index += 1
     hashes = [leaf_hash(leaf) for leaf in bundle]
@@ -113,20 +113,46 @@ def _iter_tiles(source: KeyValueReader, certificate: Certificate) -> Iterator[tu
             "Run `concordat audit verify` on it to find the damage.",
         )
     if bundle:
-        yield entries_path(index=index, width=len(bundle)), encode_entries(bundle)
+        yield from _iter_bundles(source, index, bundle)
     for level in range(LEVELS_MAX):
         partial = edge.partial(level)
         if partial:
             tile_index = certificate.tree_size >> (8 * (level + 1))
             width = len(partial) // 32
-            yield tile_path(level=level, index=tile_index, width=width), partial
+            yield tile_path(level=level, index=tile_index, width=width), [partial]
+
+
+def _iter_bundles(source: KeyValueReader, index: int, leaves: list[bytes]) -> Iterator[ExportFile]:
+    width = len(leaves)
+    yield entries_path(index=index, width=width), [encode_entries(leaves)]
+    attachments = _encode_attachments(source, index * TILE_WIDTH, leaves)
+    yield attachments_path(index=index, width=width), attachments
+
+
+def _encode_attachments(source: KeyValueReader, first: int, leaves: list[bytes]) -> Iterator[bytes]:
+    """Yield an attachment bundle in pieces. Reading twice keeps only one attachment in memory."""
+    sizes = [_measure_attachment(source, index, leaf) for index, leaf in enumerate(leaves, first)]
+    yield encode_attachment_sizes(sizes)
+    for index, size in enumerate(sizes, first):
+        if size is not None:
+            attached = source.get(store_keys.attached_key(LeafIndex(index)))
+            assert attached is not None, "the source is a snapshot"
+            yield attached
+
+
+def _measure_attachment(source: KeyValueReader, index: int, leaf: bytes) -> int | None:
+    """Return the size of a leaf's attachment, or None unless the source has the right one."""
+    if isinstance(parse_any_leaf(leaf), BlockHeader):
+        return None
+    attached = read_attachment(source, index, parse_leaf(leaf))
+    return None if attached is None else len(attached)
 
 
 def _append_full_bundle(
     edge: RightEdge, tree: CompactRange, bundle: list[bytes]
-) -> tuple[CompactRange, list[tuple[str, bytes]]]:
+) -> tuple[CompactRange, list[ExportFile]]:
     hashes = [leaf_hash(leaf) for leaf in bundle]
-    files = [
-        (tile_path(level=level, index=index), tile) for level, index, tile in edge.extend(hashes)
+    files: list[ExportFile] = [
+        (tile_path(level=level, index=index), [tile]) for level, index, tile in edge.extend(hashes)
     ]
     return tree.extend(hashes), files

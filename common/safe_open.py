@@ -2,8 +2,11 @@
 
 import errno
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from stat import S_ISREG
+from typing import BinaryIO
 
 
 class UnsafeFile(OSError):
@@ -11,7 +14,15 @@ class UnsafeFile(OSError):
 
 
 def read_regular_file(path: Path, bytes_max: int) -> bytes:
-    """Return the content of a regular file, without following a symlink.
+    """Read a whole file. Raises the errors of `open_regular_file`."""
+    with open_regular_file(path, bytes_max) as file:
+        size_bytes = os.fstat(file.fileno()).st_size
+        return file.read(min(size_bytes, bytes_max))  # it may have grown
+
+
+@contextmanager
+def open_regular_file(path: Path, bytes_max: int) -> Iterator[BinaryIO]:
+    """Open a file for reading, without following a symlink.
 
     Raises:
         UnsafeFile: The path is not a regular file of at most `bytes_max` bytes.
@@ -23,7 +34,7 @@ def read_regular_file(path: Path, bytes_max: int) -> bytes:
             raise UnsafeFile(errno.EINVAL, "it is not a regular file")
         if stat.st_size > bytes_max:
             raise UnsafeFile(errno.EFBIG, f"it is larger than {bytes_max} bytes")
-        return file.read(stat.st_size)
+        yield file
 
 
 def _open_nofollow(path: str, flags: int) -> int:

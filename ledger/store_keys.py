@@ -25,6 +25,7 @@ recomputes and compares them.
 | `x` number *                 | evidence against a node                                          |
 """
 
+import re
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import NamedTuple, Protocol, TypeAlias
@@ -255,6 +256,21 @@ def read_document(get: Get, digest: bytes) -> bytes:
     document = get(attached_key(LeafIndex(read_number(leaf_index))))
     assert document is not None, "documents are never removed"
     return document
+
+
+STORE_VERSION = 11
+"""The version of this key layout. It also covers the node's watermark file."""
+
+
+def encode_store_version(version: int) -> bytes:
+    """Return the value at `FORMAT_MARK`."""
+    return b"concordat-store/%d" % version
+
+
+def read_store_version(get: Get) -> int | None:
+    """Return the version of a store's layout, or None if the store does not record one."""
+    match = re.fullmatch(rb"concordat-store/([0-9]{1,9})", get(FORMAT_MARK) or b"")
+    return None if match is None else int(match[1])
 
 
 class KeyValueReader(Protocol):

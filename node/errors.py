@@ -62,12 +62,8 @@ class StoreBehind(NodeError):
     )
 
 
-class VaultTooOld(NodeError):
-    """The vault has a format that this version no longer reads."""
-
-    remedy = (
-        "There is no migration. Use the version of Concordat that wrote it, or create a new node."
-    )
+class UnsupportedVersion(NodeError):
+    """Another version of Concordat wrote a file or store (`ledger.errors.check_version`)."""
 
 
 class StoreInUse(NodeError):
@@ -172,17 +168,10 @@ class BackupForged(BackupInvalid):
 
 
 class BackupNewer(BackupInvalid):
-    """The backup was created by a newer version of Concordat."""
+    """The backup is encrypted in a later version of the age format."""
 
     problem = "is from a newer version"
     remedy = "Install the version of Concordat that created the backup, or a later one."
-
-
-class BackupOlder(BackupInvalid):
-    """The backup has a format that this version no longer reads."""
-
-    problem = "is from an older version"
-    remedy = "There is no migration. Restore it with the version of Concordat that created it."
 
 
 class WrongBackupKey(BackupInvalid):

@@ -12,17 +12,24 @@ from pathlib import Path
 import msgspec
 
 from audit.mirror import MirrorError
+from ledger.errors import check_version
 
 FILE_NAME = "findings.sqlite"
 
+VERSION = 1
+"""The version of the schema and of `MonitorFinding`. The file can be copied to another mirror."""
+
 LOCK_TIMEOUT_S = 120.0
 
-_SCHEMA = """
+_SCHEMA = f"""
 PRAGMA journal_mode = WAL;
+BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS findings (id TEXT PRIMARY KEY, finding BLOB);
 CREATE TABLE IF NOT EXISTS acknowledgements (id TEXT PRIMARY KEY, note TEXT, time_ms INTEGER);
 CREATE TABLE IF NOT EXISTS deliveries (id TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS incidents (name TEXT PRIMARY KEY, since_ms INTEGER);
+PRAGMA user_version = {VERSION};
+COMMIT;
 """
 
 
@@ -68,7 +75,10 @@ class FindingStore:
         path = mirror_path / FILE_NAME
         try:
             with closing(sqlite3.connect(path, timeout=LOCK_TIMEOUT_S, isolation_level=None)) as db:
-                db.executescript(_SCHEMA)
+                if version := db.execute("PRAGMA user_version").fetchone()[0]:
+                    check_version(str(path), version, VERSION, MirrorError)
+                else:
+                    db.executescript(_SCHEMA)
                 yield cls(db)
         except sqlite3.DatabaseError as error:
             raise MirrorError(

@@ -14,6 +14,8 @@ from typing import Any
 from audit.verify.verifier import SourceUnreadable
 from common import leveldb
 from common.leveldb_files import copy_store, find_corruptions
+from ledger.errors import check_version
+from ledger.store_keys import STORE_VERSION, read_store_version
 
 
 class DirectorySource:
@@ -30,6 +32,7 @@ class DirectorySource:
 
         Raises:
             SourceUnreadable: The directory contains no store, or LevelDB cannot open the copy.
+                Or the store has the layout of another version, which would look like damage.
         """
         self.directory = directory
         try:
@@ -44,6 +47,13 @@ class DirectorySource:
             self._db: Any = self._open()
         except BaseException:
             shutil.rmtree(self._copy, ignore_errors=True)
+            raise
+        try:
+            version = None if self._corruptions else read_store_version(self.get)
+            if version is not None:
+                check_version(f"the store in {directory}", version, STORE_VERSION, SourceUnreadable)
+        except SourceUnreadable:
+            self.close()
             raise
 
     def __enter__(self) -> "DirectorySource":

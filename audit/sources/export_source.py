@@ -1,25 +1,30 @@
 """A ledger source that reads leaves, attachments and certificates from a ledger export."""
 
-import os
-import re
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from os.path import lexists
 from pathlib import Path
+from typing import BinaryIO
 
+from audit.export_files import (
+    ATTACHMENT_BUNDLE_BYTES_MAX,
+    CERTIFICATES_BYTES_MAX,
+    attachments_path,
+    certificates_path,
+    read_attachments,
+    read_certificates,
+)
 from audit.verify.verifier import SourceUnreadable
-from common.safe_open import read_regular_file
+from common.safe_open import open_regular_file, read_regular_file
 from ledger import store_keys
 from ledger.checkpoints import from_note
 from ledger.errors import Malformed
 from ledger.notes import parse_note
 from ledger.text_files import normalize_text
-from ledger.tree import TILE_WIDTH, entries_path, index_path, parse_entries
-
-INDEX_GROUPS_MAX = 7
-"""Maximum number of three-digit groups in the path of a leaf index."""
+from ledger.tree import TILE_WIDTH, entries_path, parse_entries
 
 FILE_BYTES_MAX = TILE_WIDTH * (2 + 0xFFFF)
-"""Maximum file size: that of the largest possible entry bundle."""
+"""Maximum size of a file that is read whole: that of the largest possible entry bundle."""
 
 _EXPORT_AGAIN = "Download the export again, or create a new one with `concordat audit export`."
 
@@ -27,8 +32,8 @@ _EXPORT_AGAIN = "Download the export again, or create a new one with `concordat 
 class ExportSource:
     """A directory written by `concordat audit export`. Use as a context manager.
 
-    Every leaf that its checkpoint covers must be present: an incomplete export is an error, not a
-    shorter ledger.
+    Every file that its checkpoint implies must be present: an incomplete export is an error, not a
+    shorter ledger or a withheld attachment. That also ends a scan if the tree size is forged.
     """
 
     is_full_store = False
@@ -43,6 +48,7 @@ class ExportSource:
             raise SourceUnreadable(
                 f"{directory} is not a ledger export: invalid checkpoint: {error}", _EXPORT_AGAIN
             ) from None
+        self._height = checkpoint.height
         self._tree_size = checkpoint.tree_size
         self._cached_bundle: tuple[int, list[bytes]] = (-1, [])
 
@@ -54,113 +60,80 @@ class ExportSource:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None. Most kinds of store keys are not in an export."""
-        prefix, suffix = key[:1], key[1:]
-        if len(suffix) != 8:
-            return None
-        number = store_keys.read_number(suffix)
-        if prefix == store_keys.LEAF:
-            leaves = self._read_bundle(number // TILE_WIDTH)
-            offset = number % TILE_WIDTH
-            return leaves[offset] if offset < len(leaves) else None
-        if prefix == store_keys.ATTACHED:
-            return self._read(f"attached/{index_path(number)}")
-        if prefix == store_keys.CERTIFICATE:
-            return self._read(f"certificates/{number}")
-        return None
+        return dict(self.scan(key, key + b"\0")).get(key)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys and values with start ≤ key < stop, in order."""
-        for prefix in (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF):
-            if start < store_keys.prefix_end(prefix) and prefix < stop:
-                first = store_keys.read_number(start[1:9].ljust(8, b"\0")) if start > prefix else 0
-                for number in self._list_candidates(prefix, first):
-                    key = prefix + number.to_bytes(8, "big")
-                    if key >= stop:
-                        break
-                    value = self.get(key) if start <= key else None
-                    if value is not None:
-                        yield key, value
+        for prefix, read, end in (
+            (store_keys.ATTACHED, self._iter_attachments, self._tree_size),
+            (store_keys.CERTIFICATE, self._iter_certificates, self._height + 1),
+            (store_keys.LEAF, self._iter_leaves, self._tree_size),
+        ):
+            if numbers := range(_count_below(start, prefix, end), _count_below(stop, prefix, end)):
+                for number, value in read(numbers):
+                    yield prefix + number.to_bytes(8, "big"), value
 
     def find_corruption(self) -> Iterable[tuple[str, str]]:
         """Return nothing, because an export has no checksums of its own."""
         return ()
 
-    def _list_candidates(self, prefix: bytes, first: int) -> Iterable[int]:
-        """Return the leaf indexes or heights to try for a key prefix, in order.
+    def _iter_leaves(self, indexes: range) -> Iterator[tuple[int, bytes]]:
+        for index in indexes:
+            yield index, self._read_entry_bundle(index // TILE_WIDTH)[index % TILE_WIDTH]
 
-        Leaves start at `first`. The checkpoint's tree size is untrusted, so a missing leaf ends the
-        scan with an error, and attachments are found by listing files instead of probing every
-        index.
-        """
-        if prefix == store_keys.LEAF:
-            return range(first, self._tree_size)
-        if prefix == store_keys.ATTACHED:
-            directory = self._directory / "attached"
-            return chain.from_iterable(
-                _list_indexes(directory, depth, first) for depth in range(INDEX_GROUPS_MAX)
-            )
-        directory = self._directory / "certificates"
-        names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
-        return sorted(int(name) for name in names if re.fullmatch("[0-9]{1,19}", name))
+    def _iter_attachments(self, indexes: range) -> Iterator[tuple[int, bytes]]:
+        for number in range(indexes[0] // TILE_WIDTH, indexes[-1] // TILE_WIDTH + 1):
+            first = number * TILE_WIDTH
+            wanted = range(indexes.start - first, indexes.stop - first)
+            name, width = self._find_bundle(attachments_path, number)
+            with self._open(name, ATTACHMENT_BUNDLE_BYTES_MAX) as file:
+                for position, attached in read_attachments(file, width=width, wanted=wanted):
+                    yield first + position, attached
 
-    def _read_bundle(self, number: int) -> list[bytes]:
-        cached_number, cached_leaves = self._cached_bundle
-        if cached_number == number:
-            return cached_leaves
-        width = min(TILE_WIDTH, self._tree_size - number * TILE_WIDTH)
-        if width <= 0:
-            return []
-        data = self._read(entries_path(index=number, width=width))
-        if data is None and width < TILE_WIDTH:
-            data = self._read(entries_path(index=number))
-        if data is None:
-            name = entries_path(index=number, width=width)
-            raise SourceUnreadable(
-                f"{self._directory} is incomplete: {name} is missing", _EXPORT_AGAIN
-            )
-        try:
-            leaves = parse_entries(data)[:width]
-        except Malformed as error:
-            raise SourceUnreadable(f"{self._directory}: {error}", _EXPORT_AGAIN) from None
-        if len(leaves) < width:
-            raise SourceUnreadable(
-                f"{self._directory}: a bundle has {len(leaves)} of {width} leaves", _EXPORT_AGAIN
-            )
-        self._cached_bundle = (number, leaves)
+    def _iter_certificates(self, heights: range) -> Iterator[tuple[int, bytes]]:
+        with self._open(certificates_path(self._height), CERTIFICATES_BYTES_MAX) as file:
+            for height, certificate in read_certificates(file, last_height=self._height):
+                if height in heights:
+                    yield height, certificate
+
+    def _read_entry_bundle(self, number: int) -> list[bytes]:
+        cached_number, leaves = self._cached_bundle
+        if cached_number != number:
+            name, width = self._find_bundle(entries_path, number)
+            with self._open(name, FILE_BYTES_MAX) as file:
+                leaves = parse_entries(file.read(FILE_BYTES_MAX))
+                if len(leaves) < width:
+                    raise Malformed("entry bundle", f"it has {len(leaves)} of {width} leaves")
+            self._cached_bundle = (number, leaves)
         return leaves
 
-    def _read(self, name: str) -> bytes | None:
+    def _find_bundle(self, get_path: Callable[..., str], number: int) -> tuple[str, int]:
+        """Return a bundle's path and width. A later export may have replaced a partial bundle."""
+        width = min(TILE_WIDTH, self._tree_size - number * TILE_WIDTH)
+        name, full = get_path(index=number, width=width), get_path(index=number)
+        if not lexists(self._directory / name) and lexists(self._directory / full):
+            return full, TILE_WIDTH
+        return name, width
+
+    @contextmanager
+    def _open(self, name: str, bytes_max: int) -> Iterator[BinaryIO]:
+        """Open a file, and report any failure to read or parse it as SourceUnreadable."""
         try:
-            return read_regular_file(self._directory / name, FILE_BYTES_MAX)
+            with open_regular_file(self._directory / name, bytes_max) as file:
+                yield file
         except FileNotFoundError:
-            return None
+            raise SourceUnreadable(
+                f"{self._directory} is incomplete: {name} is missing", _EXPORT_AGAIN
+            ) from None
         except OSError as error:
             raise SourceUnreadable(f"{self._directory / name}: {error.strerror}") from None
+        except Malformed as error:
+            raise SourceUnreadable(f"{self._directory / name}: {error}", _EXPORT_AGAIN) from None
 
 
-def _list_indexes(directory: Path, depth: int, first: int, parent_index: int = 0) -> Iterator[int]:
-    """Yield, in order, the indexes encoded by file paths `depth` levels down (see `index_path`).
-
-    Symbolic links to directories are not followed.
-
-    Args:
-        first: The lowest index to yield. Directories of lower ones are not read.
-        parent_index: The leading digits of the index, which the path of `directory` encodes.
-    """
-    try:
-        with os.scandir(directory) as listing:
-            entries = sorted(listing, key=lambda entry: entry.name)
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        raise SourceUnreadable(f"{directory}: {error.strerror}") from None
-    for entry in entries:
-        if re.fullmatch("x[0-9]{3}" if depth else "[0-9]{3}", entry.name) is None:
-            continue
-        index = 1_000 * parent_index + int(entry.name[-3:])
-        if index < first // 1_000**depth:
-            continue
-        if depth and entry.is_dir(follow_symlinks=False):
-            yield from _list_indexes(directory / entry.name, depth - 1, first, index)
-        elif not depth:
-            yield index
+def _count_below(key: bytes, prefix: bytes, end: int) -> int:
+    """Return how many of the keys `prefix` ‖ n, for 0 ≤ n < `end`, sort before `key`."""
+    if not key.startswith(prefix):
+        return 0 if key < prefix else end
+    number = store_keys.read_number(key[1:9].ljust(8, b"\0"))
+    return min(end, number + 1 if len(key) > 9 else number)

@@ -6,14 +6,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import SourceUnreadable
 from ledger.checkpoints import Checkpoint
+from ledger.errors import check_version
 
 STATUS_FILE = "mirror.json"
+
+VERSION = 1
+"""The version of the status file and of the ledger store."""
 
 GENERATION_KEY = b"#"
 """The last key that a sync writes. It reveals a store whose log has lost its end."""
@@ -77,14 +82,16 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     def to_json(self) -> bytes:
         """Encode the status file, which includes a checksum."""
         checksum = sha256(msgspec.json.encode(self)).hexdigest()
-        return msgspec.json.encode({"status": self, "sha256": checksum})
+        return msgspec.json.encode({"version": VERSION, "status": self, "sha256": checksum})
 
 
 def read_status(path: Path) -> MirrorStatus:
     """Read the status of the mirror in `path`. Raises MirrorError."""
     try:
         data = (path / STATUS_FILE).read_bytes()
-        status = msgspec.convert(msgspec.json.decode(data)["status"], MirrorStatus)
+        content = msgspec.json.decode(data, type=dict[str, Any])
+        check_version(f"the mirror in {path}", content.get("version", 0), VERSION, MirrorError)
+        status = msgspec.convert(content["status"], MirrorStatus)
     except (FileNotFoundError, NotADirectoryError):
         if (path / "ledger-1").is_dir():
             raise MirrorError(

@@ -16,8 +16,10 @@ from audit.sql.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
 from audit.sql.queries import ACTOR_HINT, NamedQuery
 from audit.sql.tables import SCHEMA, Row, Tables
 from audit.sql.time_zones import list_intervals
+from audit.verify.verifier import SourceUnreadable
 from common.statistics.usage_stats import ALL_TIME
 from common.time_zones import parse_time_zone
+from ledger.errors import check_version
 
 NO_LIMITS: Mapping[str, str] = {}
 
@@ -27,6 +29,9 @@ class QueryError(Exception):
 
 
 _OPENINGS_TABLES = ("requested_fields", "requested_field_counts")
+
+OPENINGS_VERSION = 1
+"""The version of the file with those tables. Unlike the others, they cannot be rebuilt."""
 
 _CREATE_FIELD_COUNTS = """
 CREATE VIEW IF NOT EXISTS requested_field_counts AS
@@ -194,13 +199,24 @@ class Database:
                     parameters[name] = rows[0][0]
 
     def attach_requested_fields(self, path: Path, *, read_only: bool = True) -> None:
-        """Use the file of `audit.sql.requested_fields` as `openings`. Raises QueryError.
+        """Use the file of `audit.sql.requested_fields` as `openings`.
 
         Unless `read_only`, the file and its tables are created if necessary.
+
+        Raises:
+            QueryError: The file cannot be opened.
+            SourceUnreadable: Another version wrote the file.
         """
         self.query("DETACH DATABASE IF EXISTS openings")
         mode = "READ_ONLY" if read_only else "READ_WRITE"
         self.query(f"ATTACH {_quote_sql(str(path))} AS openings (TYPE duckdb, {mode})")
+        if not read_only:
+            self.query(
+                "CREATE TABLE IF NOT EXISTS openings.format "
+                f"AS SELECT {OPENINGS_VERSION} AS version"
+            )
+        [(version,)] = self.query("SELECT coalesce(max(version), 0) FROM openings.format").rows
+        check_version(str(path), version, OPENINGS_VERSION, SourceUnreadable)
         for name in _OPENINGS_TABLES:
             if not read_only:
                 self.query(f"CREATE TABLE IF NOT EXISTS openings.{name} AS FROM {name} LIMIT 0")

@@ -13,13 +13,25 @@ from common.files import replace_file
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint
+from ledger.errors import check_version
 from ledger.genesis import GenesisFile
+
+VERSION = 1
+"""The version of a trusted checkpoint file."""
 
 
 class CheckpointStoreCorrupt(Exception):
     """A trusted checkpoint file cannot be read."""
 
     remedy = "Compare with another auditor's checkpoint before you delete this file."
+
+
+class CheckpointFileUnsupported(Exception):
+    """Another version of Concordat wrote a trusted checkpoint file."""
+
+    def __init__(self, message: str, *, remedy: str) -> None:
+        super().__init__(message)
+        self.remedy = remedy
 
 
 def default_directory() -> Path:
@@ -36,7 +48,10 @@ def parse_trusted_checkpoint(ledger_id: bytes, content: Any) -> Checkpoint:
 
     Raises:
         ValueError, KeyError, TypeError: The content is malformed.
+        CheckpointFileUnsupported: It has another version.
     """
+    what = f"the trusted checkpoint file {ledger_id.hex()}.json"
+    check_version(what, content["version"], VERSION, CheckpointFileUnsupported)
     return Checkpoint(
         ledger_id,
         int(content["height"]),
@@ -48,7 +63,8 @@ def parse_trusted_checkpoint(ledger_id: bytes, content: Any) -> Checkpoint:
 class TrustedCheckpointStore:
     """A directory with one checkpoint file per ledger.
 
-    Methods raise CheckpointStoreCorrupt if a file cannot be read.
+    Methods raise CheckpointStoreCorrupt if a file cannot be read, and CheckpointFileUnsupported if
+    another version wrote it.
     """
 
     def __init__(self, directory: Path | None = None) -> None:
@@ -79,8 +95,8 @@ class TrustedCheckpointStore:
         path = self.get_path(ledger_id)
         try:
             content = json.loads(path.read_text(encoding="utf-8"))
-            sets = (tuple(map(bytes.fromhex, nodes)) for nodes in content["voters"])
             checkpoint = parse_trusted_checkpoint(ledger_id, content)
+            sets = (tuple(map(bytes.fromhex, nodes)) for nodes in content["voters"])
             chain = bytes(content["chain"], "utf-8") if "chain" in content else None
             return Anchor(checkpoint, VoterSets(*sets), int(content["time_ms"])), chain
         except FileNotFoundError:
@@ -109,6 +125,7 @@ class TrustedCheckpointStore:
         path = self.get_path(checkpoint.ledger_id)
         path.parent.mkdir(parents=True, exist_ok=True)
         content = {
+            "version": VERSION,
             "height": checkpoint.height,
             "tree_size": checkpoint.tree_size,
             "root": checkpoint.root.hex(),

@@ -23,8 +23,6 @@ from itertools import chain, pairwise
 from types import MappingProxyType
 from typing import Any, Literal, Protocol
 
-import msgspec
-
 from audit.leaves import read_ledger_id
 from audit.verify.certificates import VoterHistory, audit_certificates
 from audit.verify.findings import Finding
@@ -54,6 +52,7 @@ from ledger.blocks import (
     parse_any_leaf,
 )
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, is_valid_cosignature
+from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed, NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
@@ -459,7 +458,7 @@ class Verifier:
             tuple((voters.sets, voters.heights) for _, voters, _ in self._predecessors),
         )
         return {
-            PROGRESS_KEY: msgspec.msgpack.encode(progress),
+            PROGRESS_KEY: encode(progress),
             store_keys.GENESIS_MARK: self._genesis.genesis_bytes,
             store_keys.TIP_MARK: self._tip.to_bytes(),
         }

@@ -69,10 +69,11 @@ def export(layout: str, directory: Path, mirror_path: Path, output: Output) -> N
 def _write_tiles(mirror: Mirror, directory: Path) -> int:
     count = 0
     with progress_bar("Writing files") as update:
-        for count, (name, data) in enumerate(export_ledger(mirror.ledger, mirror.genesis), 1):
+        for count, (name, pieces) in enumerate(export_ledger(mirror.ledger, mirror.genesis), 1):
             path = directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(data)
+            with path.open("wb") as file:
+                file.writelines(pieces)
             update(count)
     return count
 

@@ -12,6 +12,8 @@ from io import BytesIO
 from pathlib import Path
 from typing import IO, cast
 
+import msgspec
+
 from node.admin.backup_key import AuthenticatedFile, BackupKey, seal_stream
 from node.admin.progress import Progress
 from node.errors import BackupDamaged
@@ -21,6 +23,12 @@ TAR_HEADER_BYTES_MAX = 32 * 1024
 """Maximum bytes read to parse one member's tar headers, including `tarfile`'s read-ahead."""
 
 _NOT_AN_ARCHIVE = "it decrypts, but is not a valid archive"
+
+
+class Versioned(msgspec.Struct):
+    """The member of a manifest that every version has. Read it before anything else."""
+
+    version: int
 
 
 def write_archive(

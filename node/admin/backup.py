@@ -35,10 +35,11 @@ import msgspec
 from msgspec import Meta
 
 from contracts.consortium import genesis_state
+from ledger.errors import check_version
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
 from ledger.timestamps import LATEST_MS, format_time
 from node.admin.age import MAGIC
-from node.admin.archive import extract_member, iter_members, sum_sizes, write_archive
+from node.admin.archive import Versioned, extract_member, iter_members, sum_sizes, write_archive
 from node.admin.backup_key import (
     BACKUP_KEY_FILE,
     AuthenticatedFile,
@@ -69,12 +70,11 @@ from node.admin.store_snapshot import (
 from node.config import Config, NodeSection, load_config
 from node.errors import (
     BackupDamaged,
-    BackupNewer,
-    BackupOlder,
     ConfigInvalid,
     IdentityInvalid,
     SigningUnavailable,
     Unavailable,
+    UnsupportedVersion,
 )
 from node.gateway.exchange.vault import Vault, check_vault_exists
 from node.replication.credentials.identity import (
@@ -168,7 +168,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     config = load_config(config_path)
     keys = config.path(config.node.keys)
     identity, key = load_identity(keys), load_backup_key(config)
-    # The files of an older version must not replace its backup under the current version number.
+    # A node that this version cannot run must not replace its backup.
     load_genesis(config.path(config.node.genesis))
     spool = config.path(config.node.spool)
     check_vault_exists(spool / "vault", keys=keys)
@@ -340,7 +340,8 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     """Authenticate a backup, and then read all of it.
 
     Raises:
-        BackupInvalid: It is forged, truncated, damaged, of another version or for another key.
+        BackupInvalid: It is forged, truncated, damaged or for another key.
+        UnsupportedVersion: It has the format of another version.
     """
     return _parse_backup(AuthenticatedFile(file, key))
 
@@ -386,11 +387,7 @@ def _parse_backup(file: AuthenticatedFile) -> Backup:
     )
 
 
-class _ManifestVersion(msgspec.Struct):
-    version: int
-
-
-class _Manifest(_ManifestVersion):
+class _Manifest(Versioned):
     department: str
     node_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
     made_ms: Annotated[int, Meta(ge=0, le=LATEST_MS)]
@@ -400,10 +397,8 @@ class _Manifest(_ManifestVersion):
 
 def _parse_manifest(content: bytes) -> _Manifest:
     try:
-        version = msgspec.json.decode(content, type=_ManifestVersion).version
-        if version != VERSION:
-            error = BackupNewer if version > VERSION else BackupOlder
-            raise error(f"its format version is {version}; this release supports {VERSION}")
+        version = msgspec.json.decode(content, type=Versioned).version
+        check_version("the backup", version, VERSION, UnsupportedVersion)
         return msgspec.json.decode(content, type=_Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise BackupDamaged(_NOT_A_BACKUP) from None

@@ -49,11 +49,10 @@ from node.replication.credentials.identity import load_signer
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica import ports
 from node.roles import ROLES
-from node.system.files import write_atomically
 from node.system.listener import format_address, to_dialable_host
 from node.web.handlers.context import DepartmentContext
 from node.web.tls_certificate import HttpCertificate
-from node.web.tokens import PREFIX
+from node.web.tokens import PREFIX, Token, write_token_file
 
 YEAR_MS = 365 * 86_400_000
 
@@ -491,17 +490,16 @@ def dev_token(department: str, role: str) -> str:
 def write_tokens(directory: Path) -> None:
     """Write one token per role."""
     until_ms = time.time_ns() // 1_000_000 + YEAR_MS
-    entries = [
-        {
-            "name": f"developer-{role}",
-            "role": role,
-            "sha256": sha256(dev_token(directory.name, role).encode()).hexdigest(),
-            "expires_at_ms": until_ms,
-            "datasets": [],
-        }
+    tokens = [
+        Token(
+            name=f"developer-{role}",
+            role=role,
+            sha256=sha256(dev_token(directory.name, role).encode()).hexdigest(),
+            expires_at_ms=until_ms,
+        )
         for role in ROLES
     ]
-    write_atomically(directory / "tokens.json", json.dumps(entries).encode(), mode=0o600)
+    write_token_file(directory / "tokens.json", tokens)
 
 
 def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:

@@ -34,15 +34,22 @@ import msgspec
 from common.files import fsync_directory
 from common.leveldb_files import find_corruptions
 from ledger import store_keys
-from ledger.errors import LedgerError
+from ledger.errors import LedgerError, check_version
 from ledger.timestamps import LATEST_MS, format_time
-from node.admin.archive import extract_member, iter_members, sum_sizes, write_archive
+from node.admin.archive import Versioned, extract_member, iter_members, sum_sizes, write_archive
 from node.admin.backup_key import AuthenticatedFile, load_backup_key
 from node.admin.progress import Progress
 from node.admin.recovery_key import RecoveryKey
 from node.admin.store_snapshot import locked_staging_directory, remove_path, take_snapshot
 from node.config import Config
-from node.errors import BackupDamaged, BackupInvalid, NodeError, StoreInUse, Unavailable
+from node.errors import (
+    BackupDamaged,
+    BackupInvalid,
+    NodeError,
+    StoreInUse,
+    Unavailable,
+    UnsupportedVersion,
+)
 from node.ownership import check_can_create
 from node.privacy.usage_index.stores import CORRUPTION_REMEDY, INDEXES_DIRECTORY
 from node.replication.credentials.identity import is_hosted, load_genesis, read_disabled_marker
@@ -109,8 +116,7 @@ class CopyOutcome(NamedTuple):
 NOT_REQUESTED = CopyOutcome("unused", "not used, because of --no-ledger-copy")
 
 
-class _Manifest(msgspec.Struct):
-    version: int
+class _Manifest(Versioned):
     department: str
     ledger_id: str
     made_ms: Annotated[int, msgspec.Meta(ge=0, le=LATEST_MS)]
@@ -399,11 +405,12 @@ def _read_manifest(file: AuthenticatedFile, department: str, ledger_id: bytes | 
     with closing(iter_members(file, lambda name: name == _MANIFEST)) as members:
         try:
             _, content = next(members)
-            manifest = msgspec.json.decode(content.read(_MANIFEST_BYTES_MAX), type=_Manifest)
+            data = content.read(_MANIFEST_BYTES_MAX)
+            version = msgspec.json.decode(data, type=Versioned).version
+            check_version("the ledger copy", version, VERSION, UnsupportedVersion)
+            manifest = msgspec.json.decode(data, type=_Manifest)
         except (StopIteration, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise BackupDamaged("it decrypts, but is not a ledger copy") from None
-    if manifest.version != VERSION:
-        raise BackupInvalid(f"its format is {manifest.version}; this release supports {VERSION}")
     if manifest.department != department:
         raise BackupInvalid(f"it belongs to {manifest.department}, not to {department}")
     if ledger_id is not None and manifest.ledger_id != ledger_id.hex():

@@ -40,12 +40,15 @@ import structlog
 
 from contracts.calendars import DAY_MS
 from ledger.codec import text_error
-from ledger.errors import InvalidText
+from ledger.errors import InvalidText, check_version
 from ledger.types import Identifier
 from node.errors import ConfigInvalid
 from node.roles import Role
 from node.system.files import check_private, unavailable, write_atomically
 from node.system.trusted_time import system_time_ms
+
+FILE_VERSION = 1
+"""The version of the token file. A new restriction needs a new one: unknown members are ignored."""
 
 PREFIX = "cct_"
 
@@ -271,7 +274,9 @@ class TokenStore:
         except OSError as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error.strerror}") from None
         try:
-            entries = json.loads(self.path.read_text(encoding="utf-8"))
+            content = json.loads(self.path.read_text(encoding="utf-8"))
+            version = content["version"] if isinstance(content, dict) else 0
+            check_version(str(self.path), version, FILE_VERSION, ConfigInvalid)
             tokens = [
                 Token(
                     name=str(entry["name"]),
@@ -283,7 +288,7 @@ class TokenStore:
                     created_at_ms=int(entry.get("created_at_ms", 0)),
                     is_replaced=bool(entry.get("is_replaced", False)),
                 )
-                for entry in entries
+                for entry in content["tokens"]
             ]
         except OSError as error:
             raise ConfigInvalid(
@@ -299,10 +304,15 @@ class TokenStore:
         self._tokens, self._file_version = tokens, file_version
 
     def _write(self, tokens: list[Token]) -> None:
-        content = json.dumps([asdict(token) for token in tokens], indent=1)
-        write_atomically(self.path, content.encode(), mode=0o600)
+        write_token_file(self.path, tokens)
         self._file_version = None
         self._refresh()
+
+
+def write_token_file(path: Path, tokens: list[Token]) -> None:
+    """Replace a token file. Use `TokenStore` to change one that may be in use."""
+    content = {"version": FILE_VERSION, "tokens": [asdict(token) for token in tokens]}
+    write_atomically(path, json.dumps(content, indent=1).encode(), mode=0o600)
 
 
 def _validate_restrictions(token: Token) -> None:

@@ -63,7 +63,7 @@ class Branch:
         self.replay = Replay(self.genesis)
         self.values: dict[bytes, bytes] = {
             store_keys.GENESIS_MARK: self.genesis.genesis_bytes,
-            store_keys.FORMAT_MARK: b"concordat-store/6",
+            store_keys.FORMAT_MARK: store_keys.encode_store_version(store_keys.STORE_VERSION),
         }
         self.corruptions: list[tuple[str, str]] = []
         self._previous_hash = self.genesis.ledger_id

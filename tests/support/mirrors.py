@@ -55,9 +55,9 @@ def mirror_branch(branch: Branch, directory: Path) -> Path:
 
 def write_export(branch: Branch, directory: Path) -> Path:
     """Write a branch as a ledger export, without verifying it."""
-    for name, data in export_ledger(branch, branch.genesis):
+    for name, pieces in export_ledger(branch, branch.genesis):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_bytes(data)
+        (directory / name).write_bytes(b"".join(pieces))
     return directory
 
 

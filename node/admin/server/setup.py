@@ -7,11 +7,13 @@ data cannot be read is not a set-up error, because consensus needs the node's vo
 import errno
 import os
 import tempfile
-from contextlib import closing
+from contextlib import closing, suppress
+from pathlib import Path
 
 from node.config import SECRET_SETTINGS, Config, load_hosted_config, parse_address
 from node.errors import ConfigInvalid, IdentityInvalid, Unavailable
 from node.gateway.exchange import vault
+from node.gateway.exchange.consumer import idempotency_store
 from node.gateway.exchange.external import bulk_journal
 from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
@@ -21,16 +23,14 @@ from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.nonce_filter import NonceFilter
 from node.replication.replica.write_buffer import WriteBuffer
 from node.replication.runtime.node import check_membership
-from node.replication.storage.leveldb import LedgerStore, copy_database, open_database
+from node.replication.storage.kv_store import KeyValueStore
+from node.replication.storage.leveldb import LedgerStore, copy_database
 from node.replication.sync.trust_anchor import load_anchor
 from node.system.files import check_private, check_writable
 from node.system.listener import bind
 from node.web.health.checks import HealthCheck, catch_as_failed_check, check_directories, check_keys
 from node.web.tls_certificate import HttpCertificate
 from node.web.tokens import TokenStore
-
-_SPOOL_DATABASES = {"vault": vault.CORRUPTION_REMEDY, "bulk": bulk_journal.CORRUPTION_REMEDY}
-"""The databases whose damage prevents a start, with the remedy for each."""
 
 
 def find_setup_errors(config: Config, *, is_stopped: bool = False) -> list[HealthCheck]:
@@ -128,6 +128,13 @@ def _validate_stores(config: Config, departments: list[Config]) -> None:
         chain = Chain(genesis, buffer, nonces=nonces, dirty_pages_max=1)
         check_membership(config, node_id, chain.view)
     for each in departments:
-        for name, remedy in _SPOOL_DATABASES.items():
-            with copy_database(each.path(each.node.spool) / name, corruption_remedy=remedy) as copy:
-                open_database(copy, corruption_remedy=remedy).close()
+        spool = each.path(each.node.spool)
+        _validate_store(spool / "vault", vault.VERSION, vault.CORRUPTION_REMEDY)
+        _validate_store(spool / "bulk", bulk_journal.VERSION, bulk_journal.CORRUPTION_REMEDY)
+        with suppress(StoreCorrupt):  # the node then replaces it
+            _validate_store(spool / "retained", idempotency_store.VERSION, "")
+
+
+def _validate_store(path: Path, version: int, corruption_remedy: str) -> None:
+    with copy_database(path, corruption_remedy=corruption_remedy) as copy:
+        KeyValueStore(copy, version=version, corruption_remedy=corruption_remedy).close()

@@ -22,6 +22,9 @@ from node.replication.storage.kv_store import KeyValueStore
 from node.system.active_alarms import Alarms
 from node.system.files import make_private_directory
 
+VERSION = 1
+"""The version of a store's layout (`node.privacy.usage_index.tree`)."""
+
 INDEXES_DIRECTORY = "uses"
 """The directory in `node.spool` that contains the stores."""
 
@@ -119,6 +122,7 @@ class IndexStores:
         make_private_directory(self.directory)
         return KeyValueStore(
             path,
+            version=VERSION,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=self._alarms,
             is_large=True,

@@ -52,8 +52,8 @@ def check_adoptable(store: StoreReader) -> None:
 
     Raises:
         AdoptionRefused: The store is empty, contradicted or superseded.
-        StoreCorrupt: The store is damaged or has an older layout.
-        StoreTooNew: A newer version wrote the store.
+        StoreCorrupt: The store is damaged.
+        UnsupportedVersion: Another version wrote the store.
     """
     if store.get(store_keys.TIP_MARK) is None:
         raise AdoptionRefused("the store holds no ledger")

@@ -28,14 +28,15 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry, VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint
 from ledger.codec import encode
-from ledger.errors import Malformed, OlderFormatVersion
+from ledger.errors import Malformed, check_version
 from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.state_tree import StateTree, changed_keys, unflushed_pages
-from ledger.store_keys import RecordLocation, find_record, hash_key
+from ledger.store_keys import STORE_VERSION, RecordLocation, find_record, hash_key
 from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
-from node.replication.replica.errors import StoreCorrupt, StoreTooNew
+from node.errors import UnsupportedVersion
+from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.nonce_filter import NonceFilter
 from node.replication.replica.ports import Clock
 from node.replication.replica.write_buffer import WriteBuffer
@@ -128,10 +129,6 @@ class DirtyPages:
         self._flushed_height = height
 
 
-STORE_NAME, STORE_VERSION = b"concordat-store/", 11
-"""The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
-
-
 CACHED_VALUES_MAX = 4_096
 """Maximum number of cached state values. Every block reads the settings and the nodes."""
 
@@ -193,8 +190,8 @@ class Chain:
             rules_version_max: See `ReplicaSettings`.
 
         Raises:
-            StoreCorrupt: The store holds a different ledger or has an older layout.
-            StoreTooNew: A newer version wrote the store.
+            StoreCorrupt: The store holds a different ledger.
+            UnsupportedVersion: Another version wrote the store.
         """
         self._genesis = genesis
         self._ledger_id = genesis.ledger_id
@@ -420,7 +417,7 @@ class Chain:
     def _write_metadata(self, genesis: GenesisFile, tip: Tip) -> Tip:
         self._buffer.put_all(
             {
-                store_keys.FORMAT_MARK: b"%b%d" % (STORE_NAME, STORE_VERSION),
+                store_keys.FORMAT_MARK: store_keys.encode_store_version(STORE_VERSION),
                 store_keys.GENESIS_MARK: genesis.genesis_bytes,
                 store_keys.TIP_MARK: tip.to_bytes(),
                 store_keys.VOTERS_MARK: tip.height.to_bytes(8, "big"),
@@ -452,17 +449,11 @@ class Chain:
 
 
 def check_store_version(get: store_keys.Get) -> None:
-    """Raise StoreTooNew or StoreCorrupt unless the store has this version's layout."""
-    name, _, version = (get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
-    if name + b"/" != STORE_NAME or not version.isdigit():
+    """Raise UnsupportedVersion or StoreCorrupt unless the store has this version's layout."""
+    version = store_keys.read_store_version(get)
+    if version is None:
         raise StoreCorrupt("the store does not record which version wrote it")
-    if int(version) > STORE_VERSION:
-        raise StoreTooNew(int(version), supported=STORE_VERSION)
-    if int(version) < STORE_VERSION:
-        raise StoreCorrupt(
-            f"the store has layout {int(version)}, and this version reads {STORE_VERSION}",
-            remedy=OlderFormatVersion.remedy,
-        )
+    check_version("this node's store", version, STORE_VERSION, UnsupportedVersion)
 
 
 class LedgerClock:

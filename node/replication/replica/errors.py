@@ -19,18 +19,6 @@ class AdoptionRefused(NodeError):
     remedy = "Use another copy, or none: the node then replays the ledger from the other nodes."
 
 
-class StoreTooNew(NodeError):
-    """A newer version of Concordat wrote the store. This version does not write to it."""
-
-    remedy = "Reinstall that version. Downgrading is not supported."
-
-    def __init__(self, layout: int, *, supported: int) -> None:
-        super().__init__(
-            f"a newer version of Concordat wrote this node's store: it has layout {layout}, and "
-            f"this version supports {supported}"
-        )
-
-
 class LedgerDiverged(NodeError):
     """A certified block produced a different result on this node, which discards it."""
 

@@ -17,8 +17,9 @@ from pathlib import Path
 from threading import Condition, Lock
 from typing import Any
 
+from ledger.errors import check_version
 from node.alarms import Alarm
-from node.errors import NodeError, Unavailable
+from node.errors import NodeError, Unavailable, UnsupportedVersion
 from node.replication.storage.leveldb import (
     DISK_ERRORS,
     LARGE_STORE_OPTIONS,
@@ -30,6 +31,9 @@ from node.replication.storage.leveldb import (
 from node.system.active_alarms import Alarms
 from node.system.files import remedy_for_message, unavailable
 from node.system.threads import in_thread
+
+VERSION_KEY = b"#"
+"""The key of a store's format version, 8 bytes. No other key has this prefix."""
 
 PAGE_KEYS = 10_000
 """Number of keys that a scan reads at a time. The store may be reopened between pages."""
@@ -55,6 +59,7 @@ class KeyValueStore:
         self,
         path: Path,
         *,
+        version: int,
         corruption_remedy: str,
         alarms: Alarms | None = None,
         measure_fsync: FsyncTimer = nullcontext,
@@ -66,7 +71,12 @@ class KeyValueStore:
         `corruption_remedy`, `options` and the errors are those of `open_database`.
 
         Args:
+            version: The version of the caller's format. Increment it for a change that the release
+                before would misread.
             is_large: Tune for very many small values under hashed keys.
+
+        Raises:
+            UnsupportedVersion: The store has another version. Its content is unchanged.
         """
         if is_large:
             options |= LARGE_STORE_OPTIONS
@@ -84,6 +94,19 @@ class KeyValueStore:
         self._is_exclusive = False
         self._is_closed = False
         self._failed = False
+        try:
+            self._check_or_write_version(version)
+        except BaseException:
+            self.close()
+            raise
+
+    def _check_or_write_version(self, version: int) -> None:
+        stored = self.get(VERSION_KEY)
+        if stored is None and next(self.keys(b"", page_keys=1), None) is None:
+            self.write({VERSION_KEY: version.to_bytes(8, "big")})
+        else:
+            found = int.from_bytes(stored or b"", "big")
+            check_version(str(self.path), found, version, UnsupportedVersion)
 
     @property
     def failed(self) -> bool:

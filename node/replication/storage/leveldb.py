@@ -28,7 +28,8 @@ from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader
 from ledger.types import TreeSize
-from node.errors import StoreInUse, StoreMissing, Unavailable
+from node.errors import StoreInUse, StoreMissing, Unavailable, UnsupportedVersion
+from node.replication.replica.chain import check_store_version
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.ports import Batch, StoreReader, Watermark
 from node.replication.replica.raft import read_hard_state
@@ -127,8 +128,8 @@ def copy_database(path: Path, *, corruption_remedy: str) -> Iterator[Path]:
             raise StoreCorrupt(f"{path} is damaged: {error}", remedy=corruption_remedy) from None
         try:
             yield Path(copy)
-        except StoreCorrupt as error:
-            raise StoreCorrupt(str(error).replace(copy, str(path)), remedy=error.remedy) from None
+        except (StoreCorrupt, UnsupportedVersion) as error:
+            raise type(error)(str(error).replace(copy, str(path)), remedy=error.remedy) from None
 
 
 def is_locked(path: Path) -> bool:
@@ -196,7 +197,7 @@ class LedgerStore:
     """A node's ledger store. Reads are thread-safe. Writes must not overlap."""
 
     def __init__(self, path: Path) -> None:
-        """Open or create the store. Raises the same errors as `open_database`."""
+        """Open or create the store. Raises `UnsupportedVersion`, or as `open_database` does."""
         self.path = path
         self._reads = _ReadTracker()
         self._db = open_database(
@@ -205,6 +206,13 @@ class LedgerStore:
             bloom_filter_bits=10,
             **LARGE_STORE_OPTIONS,
         )
+        # Before any other read: in another layout, the store could look empty or rolled back.
+        if store_keys.read_store_version(self.get) is not None:
+            try:
+                check_store_version(self.get)
+            except UnsupportedVersion:
+                self.close()
+                raise
         mark = self.get(store_keys.BATCH_MARK)
         self.batch_number = 0 if mark is None else int.from_bytes(mark[:8], "big")
 

@@ -1,4 +1,4 @@
-"""The files that earlier versions wrote are refused with a clear error, and left untouched."""
+"""The files that 0.4.0 wrote are refused with a clear error, and left untouched."""
 
 import json
 import subprocess
@@ -19,15 +19,10 @@ def read_tree(directory: Path) -> dict[Path, bytes | None]:
     return {path: path.read_bytes() if path.is_file() else None for path in directory.rglob("*")}
 
 
-@pytest.fixture(
-    autouse=True,
-    params=[*(pytest.param(each, marks=pytest.mark.slow) for each in ("0.2.0", "0.3.0")), "0.4.0"],
-)
-def older_data(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[None]:
+@pytest.fixture(autouse=True)
+def older_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Run a test inside a copy of the data, and assert that it changes nothing."""
-    unpack_golden(request.param, tmp_path)
+    unpack_golden("0.4.0", tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(tmp_path / "memory"))
     before = read_tree(tmp_path)
@@ -58,6 +53,7 @@ def test_node_does_not_start() -> None:
         "restore housing.backup restored",
         "restore-vault housing.backup --config housing/node.toml",
         "replace-identity --config housing/node.toml",
+        "token list --config housing/node.toml",
     ],
 )
 def test_operator_command_refuses(command: str) -> None:

@@ -3,12 +3,13 @@
 It is based only on C2SP tlog-tiles, tlog-checkpoint, signed-note and tlog-cosignature, RFC 6962 and
 docs/reference/formats.md, and uses hashlib, json, base64, `msgpack` and `cryptography`. It rebuilds
 the tree from the leaves, compares every tile, checks links, sizes, roots and record signatures, and
-counts the voters that signed the checkpoint.
+counts the voters that signed the checkpoint. It also checks each attachment and certificate.
 """
 
 import base64
 import hashlib
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -74,6 +75,50 @@ def read_leaves(folder: Path, size: int) -> list[bytes]:
     return leaves
 
 
+def read_attachments(folder: Path, size: int) -> list[bytes | None]:
+    attachments: list[bytes | None] = []
+    for bundle in read_tiles(folder, "attachments", size):
+        width = min(256, size - len(attachments))
+        offset = 4 * width
+        for at in range(width):
+            length = int.from_bytes(bundle[4 * at : 4 * at + 4], "big")
+            if length == 0xFFFFFFFF:
+                attachments.append(None)
+            else:
+                attachments.append(bundle[offset : offset + length])
+                offset += length
+        require(offset == len(bundle), "length of an attachment bundle")
+    return attachments
+
+
+def check_attachment(reference: list[Any], data: bytes) -> None:
+    form, expected, count, size = reference
+    if form == "items":
+        hashes = [digest(b"\x00" + item) for item in msgpack.unpackb(data)]
+        require((merkle_root(hashes), len(hashes), len(data)) == (expected, count, size), "items")
+    else:
+        require((digest(data), 1, len(data)) == (expected, count, size), "document")
+
+
+def read_certificates(folder: Path, last_height: int) -> Iterator[str]:
+    """Yield each certificate in the certificate file as a signed note."""
+    data, previous = (folder / "certificates" / str(last_height)).read_bytes(), 0
+    while data:
+        end = 12 + int.from_bytes(data[8:12], "big")
+        ledger_id, height, size, root, signers = msgpack.unpackb(data[12:end])
+        require(previous < height == int.from_bytes(data[:8], "big"), "certificate's height")
+        origin = f"concordat/{ledger_id.hex()}"
+        note = f"{origin}\n{size}\n{base64.b64encode(root).decode()}\nheight {height}\n\n"
+        for node_id, time, signature in signers:
+            name = f"{origin}/{node_id.hex()}"
+            key_id = digest(name.encode() + b"\n\x04" + node_id)[:4]
+            raw = key_id + time.to_bytes(8, "big") + signature
+            note += f"\u2014 {name} {base64.b64encode(raw).decode()}\n"
+        yield note
+        data, previous = data[end:], height
+    require(previous == last_height, "the last certificate")
+
+
 def check_tiles(folder: Path, hashes: list[bytes]) -> None:
     level = 0
     while hashes:
@@ -117,16 +162,23 @@ def check_export(folder: Path) -> dict[str, int]:
     hashes = [digest(b"\x00" + leaf) for leaf in leaves]
     require(merkle_root(hashes) == root, "root")
     check_tiles(folder, hashes)
+    for note in read_certificates(folder, height):
+        _, old_size, old_root = check_note(note, ledger_id, set(voters), byzantine_voters)
+        require(merkle_root(hashes[:old_size]) == old_root, "certificate's root")
+    attachments = read_attachments(folder, size)
     counts: dict[str, int] = {}
     previous, blocks, first = ledger_id, 0, 0
     for index, leaf in enumerate(leaves):
         tag, *rest = msgpack.unpackb(leaf)
         if tag == 1:
             header, signature = rest
-            _, ledger, kind, department, _, key, *_ = msgpack.unpackb(header)
+            _, ledger, kind, department, _, key, *_, reference = msgpack.unpackb(header)
             require(ledger == ledger_id and keys.get(key) == department, "record")
             verify_signature(key, b"concordat/record/v1\x00" + ledger_id + header, signature)
             counts[kind] = counts.get(kind, 0) + 1
+            if (attachment := attachments[index]) is not None:
+                check_attachment(reference, attachment)
+                counts["attachments"] = counts.get("attachments", 0) + 1
             continue
         blocks += 1
         _, ledger, number, link, _, _, _, before, before_root, _, _, records = rest
@@ -170,12 +222,20 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_independent_verifier_accepts_export(folder: Path) -> None:
-    assert check_export(folder / "export") == {"dataset.publish": 599, "grant.request": 1}
+    assert check_export(folder / "export") == {
+        "dataset.publish": 599,
+        "grant.request": 1,
+        "attachments": 599,
+    }
     assert (folder / "export" / "tile" / "1" / "000.p" / "2").is_file()
 
 
 @pytest.mark.parametrize(
-    "name", ["tile/entries/001", "tile/0/000", "tile/1/000.p/2", "checkpoint", "genesis.json"]
+    "name",
+    [
+        *("tile/entries/001", "tile/0/000", "tile/1/000.p/2", "tile/attachments/001"),
+        *("tile/attachments/002.p/98", "certificates/10", "checkpoint", "genesis.json"),
+    ],
 )
 def test_independent_verifier_rejects_modified_export(folder: Path, name: str) -> None:
     path = folder / "export" / name

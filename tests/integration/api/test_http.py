@@ -116,15 +116,15 @@ def test_invalid_expired_and_wrong_role_tokens_have_distinct_errors(cluster: Clu
         call_api(node, "GET", "/v1/sources/nothing", role="steward"), "source-not-configured"
     )
     path = node.folder / "tokens.json"
-    entries = json.loads(path.read_text())
+    entries = json.loads(path.read_text())["tokens"]
     entries[0]["expires_at_ms"] = 1
-    path.write_text(json.dumps(entries))
+    path.write_text(json.dumps({"version": 1, "tokens": entries}))
     expired = {"app": "demo-app", "steward": "demo-steward"}
     assert entries[0]["name"] in expired.values()
     role = next(role for role, name in expired.items() if name == entries[0]["name"])
     assert_problem(call_api(node, "GET", "/v1/status", role=role), "expired-token")
     entries[0]["expires_at_ms"] = 2**60
-    path.write_text(json.dumps(entries) + " ")
+    path.write_text(json.dumps({"version": 1, "tokens": entries}) + " ")
     assert call_api(node, "GET", "/v1/status", role=role).status_code == 200
 
 

@@ -50,9 +50,9 @@ def test_token_source_and_backup_changes_are_logged_once(tmp_path: Path) -> None
         assert await flush_events(harness, log) == ["new backup", "new token curious (auditor)"]
         tokens.rotate("curious", expires_at_ms=2**50, overlap_ms=60_000)
         assert await flush_events(harness, log) == ["changed token curious (auditor)"]
-        entries = json.loads(tokens.path.read_text())
+        entries = json.loads(tokens.path.read_text())["tokens"]
         hidden = entries[-1] | {"name": "hidden", "sha256": "0" * 64, "is_replaced": True}
-        tokens.path.write_text(json.dumps([*entries, hidden]))
+        tokens.path.write_text(json.dumps({"version": 1, "tokens": [*entries, hidden]}))
         assert await flush_events(harness, log) == ["new token hidden (auditor)"]
         tokens.revoke("curious")
         assert await flush_events(harness, log) == ["removed token curious (auditor)"]

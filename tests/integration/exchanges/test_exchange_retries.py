@@ -20,6 +20,7 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.peers import rpc
 from node.replication.replica.ports import Accepted
+from node.replication.storage.kv_store import VERSION_KEY
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +33,7 @@ async def write(app: Application, key: str = "k") -> httpx2.Response:
 
 
 def list_stored_keys(pair: Pair) -> list[bytes]:
-    return list(pair.consumer.writes._store._store.keys(b""))
+    return list(pair.consumer.writes._store._store.keys(b"", after=VERSION_KEY))
 
 
 async def simulate_restart(pair: Pair, *, after_ms: int = 0) -> None:

@@ -25,6 +25,7 @@ from support.paths import PROJECT
 from common import leveldb
 from ledger import store_keys
 from ledger.errors import LedgerError
+from ledger.store_keys import STORE_VERSION
 from node.admin.doctor import run_checks
 from node.admin.server.main import serve
 from node.admin.server.reload import hot_reload
@@ -34,7 +35,7 @@ from node.errors import NodeError
 from node.gateway.sources.config import _SCHEMAS
 from node.replication.credentials.identity import destroy_keys, mark_keys_disabled
 from node.replication.peers.tls import create_certificate
-from node.replication.replica.chain import STORE_NAME, STORE_VERSION
+from node.replication.storage.kv_store import VERSION_KEY
 from node.web.tls_certificate import HttpCertificate
 
 PREPARE = runpy.run_path(str(PROJECT / "docker/helm/concordat/files/prepare.py"))
@@ -100,7 +101,8 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = base / "housing"
     create_configs(folder, "parks")
     certificate, key = create_certificate(bytes(32))
-    files = {"tls.pem": certificate, "tls.key": key, "secret": b"a", "tokens.json": b"[]"}
+    tokens = b'{"version": 1, "tokens": []}'
+    files = {"tls.pem": certificate, "tls.key": key, "secret": b"a", "tokens.json": tokens}
     oauth_key = ec.generate_private_key(ec.SECP256R1())
     files["oauth.key"] = oauth_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     for name, content in files.items():
@@ -203,7 +205,12 @@ def test_unusable_file_is_refused_everywhere(folder: Path, setting: str, fault: 
 
 def set_store_version(folder: Path, version: int) -> None:
     with closing(leveldb.DB(str(folder / "data"))) as database:
-        database.put(store_keys.FORMAT_MARK, STORE_NAME + str(version).encode())
+        database.put(store_keys.FORMAT_MARK, store_keys.encode_store_version(version))
+
+
+def mark_as_newer(store: Path) -> None:
+    with closing(leveldb.DB(str(store))) as database:
+        database.put(VERSION_KEY, (999).to_bytes(8, "big"))
 
 
 def retire(folder: Path) -> None:
@@ -236,10 +243,12 @@ REFUSALS: dict[str, Callable[[Path], object]] = {
     "data/LOCK: Permission denied": lambda folder: (folder / "data/LOCK").chmod(0o400),
     "vault/LOCK: Permission denied": lambda folder: (folder / "spool/vault/LOCK").chmod(0o400),
     "vault is damaged": lambda folder: (folder / "spool/vault/CURRENT").unlink(),
-    "older version": lambda folder: (folder / "spool/vault/scopes").mkdir(),
+    "vault is from a newer version": lambda folder: mark_as_newer(folder / "spool/vault"),
+    "bulk is from a newer version": lambda folder: mark_as_newer(folder / "spool/bulk"),
+    "retained is from a newer version": lambda folder: mark_as_newer(folder / "spool/retained"),
     "different ledger": lambda folder: configure(folder, "node", genesis="parks/genesis.json"),
-    f"layout {STORE_VERSION - 1}": lambda folder: set_store_version(folder, STORE_VERSION - 1),
-    f"layout {STORE_VERSION + 1}": lambda folder: set_store_version(folder, STORE_VERSION + 1),
+    "store is from an older": lambda folder: set_store_version(folder, STORE_VERSION - 1),
+    "store is from a newer": lambda folder: set_store_version(folder, STORE_VERSION + 1),
 }
 
 

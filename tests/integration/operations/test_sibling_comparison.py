@@ -32,11 +32,13 @@ async def wait_for_both(nodes: Siblings, state: str, text: str = "") -> None:
 
 
 def copy_tokens_in_another_format(nodes: Siblings) -> None:
-    entries = json.loads(nodes[FIRST].tokens.path.read_text())
+    entries = json.loads(nodes[FIRST].tokens.path.read_text())["tokens"]
     for entry in entries:
         entry["datasets"].reverse()
     nodes[SECOND].tokens.path.touch(0o600)
-    nodes[SECOND].tokens.path.write_text(json.dumps(entries[::-1], sort_keys=True))
+    nodes[SECOND].tokens.path.write_text(
+        json.dumps({"version": 1, "tokens": entries[::-1]}, sort_keys=True)
+    )
 
 
 def add_csv(nodes: Siblings, name: str) -> Path:

@@ -278,9 +278,9 @@ def test_doctor_readiness_and_status_agree_on_health(tmp_path: Path) -> None:
         cluster["tourism"].kill()
         wait_for(lambda: doctor(node)["peers"][0]["state"] == "warning", "the peer to be missed")
         assert "tourism at" in doctor(node)["peers"][0]["text"] and verdicts() == {True}
-        tokens = json.loads((node.folder / "tokens.json").read_text())
+        tokens = json.loads((node.folder / "tokens.json").read_text())["tokens"]
         tokens.append({**tokens[0], "name": "old", "sha256": "0" * 64, "expires_at_ms": 1})
-        (node.folder / "tokens.json").write_text(json.dumps(tokens))
+        (node.folder / "tokens.json").write_text(json.dumps({"version": 1, "tokens": tokens}))
         wait_for(lambda: verdicts() == {False}, "the expired token to be seen")
         assert "rotate old" in doctor(node)["tokens"][0]["remedy"]
         assert node.process is not None

@@ -22,6 +22,7 @@ import msgspec
 import structlog
 
 from contracts.exchanges import Acknowledgement
+from ledger.codec import encode
 from ledger.quotas import FairEvictionIndex
 from node.errors import Unavailable
 from node.gateway.exchange.consumer.data_response import DataResponse
@@ -34,6 +35,9 @@ from node.system.active_alarms import Alarms
 from node.system.threads import in_thread
 
 log = structlog.get_logger("concordat.exchange")
+
+VERSION = 1
+"""The version of this layout."""
 
 RETAINED_MS = 600_000
 """How long a response is stored."""
@@ -50,7 +54,7 @@ ENTRY_OVERHEAD_BYTES = 1_000
 _CHUNK_NUMBER_BYTES = 4
 
 
-class IdempotencyEntry(msgspec.Struct, frozen=True):
+class IdempotencyEntry(msgspec.Struct, frozen=True, array_like=True):
     """A stored response without its content. See `data_response` for the other attributes.
 
     Attributes:
@@ -144,7 +148,7 @@ class IdempotencyStore:
         )
         if location is None or not self._admit(location, entry):
             return
-        puts = self._encrypt(b"a" + location, _ENCODER.encode(entry))
+        puts = self._encrypt(b"a" + location, encode(entry))
         if result.is_small and result.count == 1:
             puts |= self._encrypt(_chunk_key(location, 0), result.chunk(0))
         else:
@@ -256,7 +260,6 @@ class IdempotencyStore:
             return None
 
 
-_ENCODER = msgspec.msgpack.Encoder()
 _ENTRY = msgspec.msgpack.Decoder(IdempotencyEntry)
 _REMEDY = (
     "Stop the node, remove this directory, and start the node. The retry of an earlier write "
@@ -270,8 +273,8 @@ def _chunk_key(location: bytes, number: int) -> bytes:
 
 def _open_or_reset(path: Path, alarms: Alarms) -> KeyValueStore:
     try:
-        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)
+        return KeyValueStore(path, version=VERSION, corruption_remedy=_REMEDY, alarms=alarms)
     except StoreCorrupt as error:
         log.warning("idempotency store is corrupt and was reset", error=str(error))
         shutil.rmtree(path)
-        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)
+        return KeyValueStore(path, version=VERSION, corruption_remedy=_REMEDY, alarms=alarms)

@@ -32,6 +32,9 @@ from node.replication.storage.kv_store import KeyValueStore
 from node.system.active_alarms import Alarms
 from node.system.files import make_private_directory, unavailable
 
+VERSION = 1
+"""The version of this layout and of the files of pending records."""
+
 WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 
 OPEN_FILES_MAX = 100
@@ -70,6 +73,7 @@ class BulkJournal:
         """
         self._store = KeyValueStore(
             path,
+            version=VERSION,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=alarms,
             write_buffer_size=WRITE_BUFFER_BYTES,

@@ -32,15 +32,16 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
+| `#`                   | plaintext: `VERSION`                                          |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
 | `i`                   | plaintext: each restore's `VaultGap`                          |
 """
 
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from pathlib import Path
 
-from node.errors import StoreMissing, VaultTooOld
+from node.errors import StoreMissing
 from node.gateway.exchange.vault.access_table import AccessTable
 from node.gateway.exchange.vault.documents import DocumentStore
 from node.gateway.exchange.vault.entries import EntryStore
@@ -57,6 +58,13 @@ from node.replication.credentials.identity import Identity
 from node.replication.storage.kv_store import FsyncTimer, KeyValueStore
 from node.system.active_alarms import Alarms
 from node.system.files import write_atomically
+
+VERSION = 1
+"""The version of this layout and of the keyring.
+
+A field with a default can be appended to a `msgspec.Struct` without a new version, if the release
+before may ignore it. Any other change of a stored value needs one.
+"""
 
 LOSS_CONSEQUENCES = (
     "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
@@ -100,11 +108,7 @@ def open_vault(
 
 
 def check_vault_exists(path: Path, *, keys: Path) -> None:
-    """Raise `StoreMissing` if a vault was created but its directory no longer exists.
-
-    Raises `VaultTooOld` if the directory contains a vault of an earlier format.
-    """
-    _check_format(path)
+    """Raise `StoreMissing` if a vault was created but its directory no longer exists."""
     if (keys / MARKER_FILE).exists() and not path.is_dir():
         raise StoreMissing(
             f"{path} is missing; it contains the openings of this node's receipts",
@@ -115,12 +119,6 @@ def check_vault_exists(path: Path, *, keys: Path) -> None:
                 f"{LOSS_CONSEQUENCES}"
             ),
         )
-
-
-def _check_format(path: Path) -> None:
-    with suppress(OSError):  # opening the vault reports it
-        if (path / "scopes").exists():
-            raise VaultTooOld(f"an older version of Concordat wrote the vault in {path}")
 
 
 class Vault:
@@ -144,11 +142,11 @@ class Vault:
             StoreInUse: Another process has it open.
             StoreCorrupt: The database is corrupt.
             Unavailable: The disk cannot be accessed.
-            VaultTooOld: It has an earlier format. Nothing was changed.
+            UnsupportedVersion: It has another format. Nothing was changed.
         """
-        _check_format(path)
         store = KeyValueStore(
             path,
+            version=VERSION,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=alarms,
             measure_fsync=measure_fsync,

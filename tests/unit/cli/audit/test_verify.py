@@ -18,9 +18,9 @@ from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 from support.mirrors import serve_branch, write_export
 
+from audit.export_files import encode_attachment_sizes
 from audit.sources import live_source
 from audit.sources.directory import DirectorySource
-from audit.sources.export_source import ExportSource
 from audit.sources.live_source import LiveSource
 from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
@@ -30,8 +30,7 @@ from common.leveldb_files import find_corruptions
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
-from ledger.checkpoints import Checkpoint, Cosignature, to_note
-from ledger.tree import index_path
+from ledger.checkpoints import Checkpoint
 from ledger.types import LeafIndex
 
 
@@ -215,23 +214,6 @@ def test_file_with_number_like_name_is_skipped(branch: Branch, tmp_path: Path) -
     assert run(branch, str(folder), tmp_path, "mine").exit_code == 0
 
 
-def test_export_attachments_are_scanned_in_order(branch: Branch, tmp_path: Path) -> None:
-    claimed = Checkpoint(branch.genesis.ledger_id, 1, 2**62, bytes(32))
-    note = to_note(claimed, [Cosignature(bytes(32), 1, bytes(64))])
-    (tmp_path / "checkpoint").write_bytes(note.to_bytes())
-    numbers = [0, 7, 999, 1_000, 1_234, 999_999, 1_000_000, 1_234_067, 2**61]
-    for number in reversed(numbers):
-        path = tmp_path / "attached" / index_path(number)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(b"items")
-    (tmp_path / "attached" / "x001" / "x999").symlink_to(tmp_path / "attached")
-    with ExportSource(tmp_path) as source:
-        for first in (0, 1_000):
-            found = source.scan(store_keys.attached_key(LeafIndex(first)), b"b")
-            keys = [store_keys.read_number(key[1:]) for key, _ in found]
-            assert keys == [number for number in numbers if number >= first]
-
-
 def test_symlink_in_untrusted_directory_is_not_followed(branch: Branch, tmp_path: Path) -> None:
     genesis, secret = tmp_path / "genesis.json", tmp_path / "auditor.token"
     genesis.write_bytes(branch.genesis.to_json())
@@ -247,16 +229,17 @@ def test_symlink_in_untrusted_directory_is_not_followed(branch: Branch, tmp_path
 
     assert export(write_store(branch, tmp_path / "data"), "first").exit_code == 0
     (tmp_path / "linked").symlink_to(tmp_path / "first")
-    header = tmp_path / "first" / "attached" / index_path(1)
-    header.write_text("of a block header")
+    bundle = tmp_path / "first" / "tile/attachments/000.p/14"
+    intact = bundle.read_bytes()  # its last leaf is a block header, which now gets an attachment
+    bundle.write_bytes(intact[:52] + encode_attachment_sizes([5]) + intact[56:] + b"extra")
     assert export(tmp_path / "linked", "second").exit_code == 0
-    assert not (tmp_path / "second" / "attached" / index_path(1)).exists()
+    assert (tmp_path / "second" / "tile/attachments/000.p/14").read_bytes() == intact
     for name, target in (("third", secret), ("fourth", Path("/dev/zero"))):
-        header.unlink()
-        header.symlink_to(target)
+        bundle.unlink()
+        bundle.symlink_to(target)
         told = export(tmp_path / "linked", name)
         assert told.exit_code == 3 and "it is a symbolic link" in told.output
-        assert not (tmp_path / name / "attached" / index_path(1)).exists()
+        assert not (tmp_path / name).exists()
 
 
 def test_store_with_symlink_or_pipe_as_log_is_corrupt(branch: Branch, tmp_path: Path) -> None:

@@ -429,9 +429,7 @@ def test_backup_from_newer_version_is_rejected(
     with monkeypatch.context() as later:
         later.setattr(backup, "VERSION", 6)
         file = make_backup(node_dir)
-    assert "its format version is 6; this release supports 5" in run_failing(
-        "backup", "--verify", file
-    )
+    assert "newer version of Concordat: its format is 6" in run_failing("backup", "--verify", file)
 
 
 def test_restore_never_overwrites_and_needs_flag_to_write_outside_target(

@@ -90,7 +90,9 @@ def test_revoking_unknown_token_fails(tmp_path: Path) -> None:
     assert done.exit_code == 1 and "`concordat-node token list`" in done.output
 
 
-@pytest.mark.parametrize("content", ["{", "[1]", '[{"name": "x"}]', "null"])
+@pytest.mark.parametrize(
+    "content", ["{", "{}", '{"version": "1"}', '{"version": 1, "tokens": [{"name": "x"}]}']
+)
 def test_corrupt_token_file_authenticates_nobody(tmp_path: Path, content: str) -> None:
     path = tmp_path / "tokens.json"
     path.write_text(content)

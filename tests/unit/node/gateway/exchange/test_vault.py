@@ -11,7 +11,7 @@ from support.forensics import list_exchanges
 
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
-from node.errors import StoreInUse, StoreMissing, Unavailable, VaultTooOld
+from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.gateway.exchange.vault import Vault, open_vault
 from node.gateway.exchange.vault.entries import (
     ConsumerEntry,
@@ -22,7 +22,7 @@ from node.gateway.exchange.vault.entries import (
 from node.gateway.exchange.vault.grant_usage import FieldUsage
 from node.gateway.exchange.vault.journals import PendingEntry, UnfinishedExchange
 from node.gateway.exchange.vault.subjects import SubjectLimitExceeded, SubjectTag, TagKey
-from node.replication.credentials.identity import create_identity, identity_for_vault
+from node.replication.credentials.identity import create_identity
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage import group_commit
 from node.replication.storage.scoped_store import ScopedStore
@@ -286,13 +286,6 @@ def test_search_spans_periods_and_expired_exchange_ids_stay_used(tmp_path: Path)
     )
     assert not vault.entries.has_expired(first)
     vault.close()
-
-
-def test_vault_with_key_files_is_refused_and_left_untouched(tmp_path: Path) -> None:
-    (tmp_path / "scopes").mkdir()
-    with pytest.raises(VaultTooOld, match="older version"):
-        Vault(tmp_path, identity_for_vault(bytes(32)))
-    assert list(tmp_path.rglob("*")) == [tmp_path / "scopes"]
 
 
 @pytest.mark.parametrize("is_deferred_before_closing", [True, False])

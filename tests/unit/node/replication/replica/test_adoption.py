@@ -84,7 +84,7 @@ def test_adoption_keeps_the_ledger_and_removes_the_identity(
     [
         (store_keys.KEY_DISABLED_MARK, b"contradicted", "marked as contradicted"),
         (store_keys.KEY_DISABLED_MARK, b"superseded", "marked as superseded"),
-        (store_keys.FORMAT_MARK, b"concordat-store/1", "has layout 1,"),
+        (store_keys.FORMAT_MARK, b"concordat-store/1", "an older version"),
         (store_keys.FORMAT_MARK, b"concordat-store/999", "a newer version"),
     ],
 )

@@ -10,7 +10,7 @@ from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.state_tree import StateTree, open_latest_tree
 from ledger.types import Height
-from node.replication.replica.errors import StoreCorrupt, StoreTooNew
+from node.replication.replica.errors import StoreCorrupt
 from node.replication.replica.ports import Batch, Watermark
 from node.replication.replica.settings import ReplicaSettings
 from node.replication.storage.leveldb import LedgerStore
@@ -66,16 +66,8 @@ def test_store_missing_changed_keys_is_rejected(tmp_path: Path) -> None:
     builder.close()
 
 
-def test_store_with_other_layout_version_is_rejected(tmp_path: Path) -> None:
+def test_store_without_layout_version_is_rejected(tmp_path: Path) -> None:
     builder = build_ledger(tmp_path / "data", late_max=1_000, rounds=1)
-    corrupt_store(builder, {store_keys.FORMAT_MARK: b"concordat-store/1"}, ())
-    with pytest.raises(StoreCorrupt, match="has layout 1") as refused:
-        builder.reopen()
-    assert "the version that wrote it" in refused.value.remedy
-    corrupt_store(builder, {store_keys.FORMAT_MARK: b"concordat-store/99"}, ())
-    with pytest.raises(StoreTooNew, match="layout 99") as later:
-        builder.reopen()
-    assert "Reinstall that version" in later.value.remedy
     corrupt_store(builder, {store_keys.FORMAT_MARK: b"?"}, ())
     with pytest.raises(StoreCorrupt, match="does not record"):
         builder.reopen()

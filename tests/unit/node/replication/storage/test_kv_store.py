@@ -15,7 +15,7 @@ import pytest
 
 from node.errors import StoreInUse, Unavailable
 from node.replication.replica.errors import StoreCorrupt
-from node.replication.storage.kv_store import PAGE_KEYS, KeyValueStore
+from node.replication.storage.kv_store import PAGE_KEYS, VERSION_KEY, KeyValueStore
 from node.system.active_alarms import Alarms
 
 REMEDY = "Put a copy in its place."
@@ -34,7 +34,7 @@ def file_size_limit(size_bytes: int) -> Iterator[None]:
 
 def test_writes_fail_on_full_disk_and_resume_afterwards(tmp_path: Path) -> None:
     alarms = Alarms()
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY, alarms=alarms)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY, alarms=alarms)
     store.write({b"a": b"1"})
     prepared = store.prepare({b"late": b"2"})
     with file_size_limit(400):
@@ -48,13 +48,13 @@ def test_writes_fail_on_full_disk_and_resume_afterwards(tmp_path: Path) -> None:
     store.write({b"c": b"3"}, [b"a"])
     assert alarms.messages == [] and not store.failed
     store.close()
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
-    assert list(store.scan(b"")) == [(b"c", b"3"), (b"late", b"2")]
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
+    assert list(store.scan(b"", after=VERSION_KEY)) == [(b"c", b"3"), (b"late", b"2")]
     store.close()
 
 
 def test_concurrent_access_continues_while_store_recovers(tmp_path: Path) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     store.write({b"r": b"read"})
 
     def write(number: int) -> bool:
@@ -70,14 +70,14 @@ def test_concurrent_access_continues_while_store_recovers(tmp_path: Path) -> Non
         second = list(threads.map(write, range(100, 160)))
     assert not all(first) and all(second)
     store.close()
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     found = {int.from_bytes(key, "big") for key in store.keys(b"\x00")}
     assert found == {at for at, done in enumerate(first) if done} | set(range(100, 160))
     store.close()
 
 
 def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     written: SimpleQueue[int] = SimpleQueue()
 
     def write_until_closed() -> None:
@@ -94,7 +94,7 @@ def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
 
 
 def test_scan_returns_all_keys_across_pages(tmp_path: Path) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     keys = [b"d" + number.to_bytes(4, "big") for number in range(PAGE_KEYS + 5)]
     store.write(dict.fromkeys([b"c", *keys, b"e"], b"v"))
     assert list(store.keys(b"d")) == keys
@@ -104,20 +104,20 @@ def test_scan_returns_all_keys_across_pages(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("damage", ["CURRENT", "MANIFEST"])
 def test_corrupt_store_is_reported_with_configured_remedy(tmp_path: Path, damage: str) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     store.write({b"a": b"1"})
     with pytest.raises(StoreInUse):
-        KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+        KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     store.close()
     for path in store.path.glob(f"{damage}*"):
         path.unlink()
     with pytest.raises(StoreCorrupt, match=str(store.path)) as raised:
-        KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+        KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     assert raised.value.remedy == REMEDY
 
 
 def test_closed_store_is_unavailable(tmp_path: Path) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     write_prepared = store.prepare({b"a": b"1"})
     store.close()
     with pytest.raises(Unavailable, match="was closed"):
@@ -129,7 +129,7 @@ def test_closed_store_is_unavailable(tmp_path: Path) -> None:
 
 
 def test_store_closed_after_a_failed_write_is_not_reopened(tmp_path: Path) -> None:
-    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
     with file_size_limit(400), pytest.raises(Unavailable):
         store.write({b"a": bytes(3_000)})
     store.close()
@@ -145,7 +145,7 @@ def test_store_can_be_closed_while_other_threads_drop_its_snapshots(tmp_path: Pa
         getters.clear()
 
     for _ in range(40):
-        store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
+        store = KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)
         kept, barrier = store.snapshot_getter(), Barrier(5)
         with ThreadPoolExecutor(4) as pool:
             for _ in range(4):
@@ -158,7 +158,7 @@ def test_store_can_be_closed_while_other_threads_drop_its_snapshots(tmp_path: Pa
 
 
 def test_next_access_releases_a_dropped_snapshot(tmp_path: Path) -> None:
-    with closing(KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)) as store:
+    with closing(KeyValueStore(tmp_path / "side", version=1, corruption_remedy=REMEDY)) as store:
         store.snapshot_getter()
         [snapshot] = store._dropped_snapshots
         store.write({b"a": b"1"})

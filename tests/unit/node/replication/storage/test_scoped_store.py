@@ -25,7 +25,7 @@ OLD, NEW = Scope(b"g" * 32, 1), Scope(b"g" * 32, 2)
 
 @contextmanager
 def open_store(path: Path) -> Iterator[ScopedStore]:
-    with closing(KeyValueStore(path, corruption_remedy="")) as store:
+    with closing(KeyValueStore(path, version=1, corruption_remedy="")) as store:
         yield ScopedStore(store, IDENTITY.derive("vault"), corruption_remedy="")
 
 

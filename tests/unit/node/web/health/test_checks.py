@@ -54,10 +54,10 @@ def test_tokens_and_certificates_warn_two_weeks_before_expiry(
 ) -> None:
     until = datetime.fromtimestamp(NOW_MS / 1000, UTC) + timedelta(days=days)
     (config.base / "apps.pem").write_bytes(certificate(config.base / "apps.key", until))
-    tokens = json.loads((config.base / "tokens.json").read_text())[:1]
+    tokens = json.loads((config.base / "tokens.json").read_text())["tokens"][:1]
     for token in tokens:
         token["expires_at_ms"] = NOW_MS + days * DAY_MS
-    (config.base / "tokens.json").write_text(json.dumps(tokens))
+    (config.base / "tokens.json").write_text(json.dumps({"version": 1, "tokens": tokens}))
     text = config.file.read_text()
     files = '[http]\ntls_certificate = "apps.pem"\ntls_key = "apps.key"'
     config.file.write_text(text.replace("[http]", files))
