@@ -165,7 +165,8 @@ class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 def encode(value: Any) -> bytes:
     """Return the canonical encoding of a Format, or of any value that can be a field of one.
 
-    A plain tuple that contains formats must start with one, or with None.
+    It also encodes a named tuple or an array-like struct that contains formats. A plain tuple that
+    contains formats must start with one, or with None.
     """
     if type(value) in _STABLE_TYPES:
         return _ENCODER.encode(value)
@@ -219,7 +220,7 @@ def _formats(info: inspect.Type) -> Iterator[type[Format]]:
 
 def _omit_defaults(value: Any) -> Any:
     """Convert a value to nested lists, omitting trailing appended fields with default values."""
-    if type(value) is tuple:
+    if isinstance(value, tuple):
         return [_omit_defaults(item) for item in value]
     if type(value) in _STABLE_TYPES or _is_stable(type(value)):
         return value

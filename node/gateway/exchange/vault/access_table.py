@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from contracts.usage_index import AccessTerms
+from ledger.codec import encode
 from node.replication.storage.kv_store import KeyValueStore
 from node.replication.storage.scoped_store import Scope, ScopedStore
 
@@ -77,12 +78,12 @@ class AccessTable:
         self, rows: Iterable[tuple[Scope, bytes, AccessRow]], cursors: Mapping[bytes, AccessCursor]
     ) -> None:
         """Add rows, each with its scope and tag, and set cursors by grant id, in one write."""
-        puts = {self._cursor_key(key): msgpack.encode(value) for key, value in cursors.items()}
+        puts = {self._cursor_key(key): encode(value) for key, value in cursors.items()}
         counts: dict[tuple[Scope, bytes], int] = {}
         for scope, tag, row in rows:
             number = counts.get((scope, tag)) or self._count(scope, tag)
             counts[scope, tag] = number + 1
-            values = {self._row_name(tag, number): msgpack.encode(row)}
+            values = {self._row_name(tag, number): encode(row)}
             puts |= self._scoped.prepare(scope, _TABLE, values)
         self._scoped.write(puts)
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from contracts.usage_index_proofs import OpenedTags
+from ledger.codec import encode
 from node.gateway.exchange.vault.entries import EntryStore, ProviderEntry
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope
@@ -48,7 +49,7 @@ class ExchangeTagStore:
         """Store tags from the department's other nodes, by scope and exchange id. Blocking."""
         puts: dict[bytes, bytes] = {}
         for scope, exchange_id, tags in copies:
-            values = {exchange_id: msgspec.msgpack.encode(tags)}
+            values = {exchange_id: encode(tags)}
             puts |= self._storage.scoped.prepare(scope, "copied-tags", values)
             puts[b"y" + exchange_id] = scope.to_bytes()
         if puts:
