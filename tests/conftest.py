@@ -22,7 +22,7 @@ PROJECT = Path(__file__).resolve().parent.parent
 # Failed assertions in shared harnesses show their values, like those in test modules.
 pytest.register_assert_rewrite("support", "conformance.differential.comparison")
 
-pytest_plugins = ["support.external_data", "support.midnight"]
+pytest_plugins = ["support.external_data", "support.golden_data", "support.midnight"]
 
 # Tables fit COLUMNS, which the shell may export, and which readline sets for child processes.
 os.environ.pop("COLUMNS", None)
@@ -53,7 +53,7 @@ settings.load_profile("quick")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--rewrite`, which updates golden files. Review the diff before committing it."""
+    """Add `--rewrite`, which updates the scenarios' output. Review the diff afterwards."""
     parser.addoption(
         "--rewrite", action="store_true", help="rewrite tests/simulation/scenarios/*.txt"
     )

@@ -1,60 +1,55 @@
-"""Describes the public interfaces, so that a recorded snapshot can be compared with the code.
+"""Describes the formats and public interfaces, and compares them with those of a release.
 
-Each part of an interface, such as a format, a route or a command, *offers* a set of facts and
-*requires* a set of inputs. Offering less or requiring more is a breaking change.
-See docs/reference/compatibility.md.
+Each part, such as a format, a route or a command, *offers* a set of facts and *requires* a set of
+inputs. Offering less or requiring more is always a breaking change. Whether offering more is one
+depends on the part's *kind*. See `advice.py` and docs/reference/compatibility.md.
 """
 
 import dataclasses
 import inspect
 import json
-import pkgutil
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
-from importlib import import_module
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import click
 import concordat_client
-import msgspec
 from concordat_client.errors import CODES as CLIENT_CODES
 from msgspec import inspect as types
 from support.openapi import OPENAPI_DOCUMENT
 
-from contracts.consortium import SETTINGS
-from contracts.registry import CONTRACTS
+from cli.output import ExitCode
+from conformance.golden.advice import ADVICE
+from conformance.golden.formats import Entry, describe_formats
 from docs.generate import pages
-from ledger import store_keys
 from node import config
 from node.gateway.sources import config as source_config
 
-Snapshot = Mapping[str, Mapping[str, list[str]]]
-"""Maps each part's name to its sorted `offers` and `requires`."""
+Part = Mapping[str, list[str]]
+"""A part's sorted `offers` and `requires`, and its `kind` unless it is an interface."""
 
-Entry = tuple[str, str, str]
-"""A part's name, "offers" or "requires", and one fact."""
+Snapshot = Mapping[str, Part]
+"""Maps each part's name to its description."""
 
-STORED_AS_MAPS = {
-    "node.admin.backup": ("_Manifest",),
-    "node.gateway.exchange.external.bulk": ("StreamEntry", "_PreparedEntry"),
-    "node.gateway.exchange.consumer.idempotency_store": ("StoredResponse", "IdempotencyEntry"),
-    "node.replication.replica.ports": ("Watermark",),
-    "audit.monitor.store": ("MonitorFinding",),
-    "audit.sources.mirror_source": ("MirrorStatus",),
-}
-"""Stored structs that are neither arrays nor strict. All other formats are found automatically."""
+RENAMED: Mapping[str, str] = {}
+"""The current names of the classes and array fields that were renamed after a release."""
 
-TRANSIENT_MODULES = ("node.web.console.", "audit.verify.segments")
-"""Their structs are cookies, or pass between the processes of one command."""
+MIGRATED: tuple[str, ...] = ()
+"""Released parts of kind "local" or "store" that a migration replaces. The changelog lists each."""
 
 
 def take_snapshot() -> Snapshot:
-    """Describe the interfaces of the current code."""
+    """Describe the formats and interfaces of the current code."""
+    describers = (describe_formats, _http_api, _commands, _settings, _codes, _client)
+    return build_snapshot(entry for describe in describers for entry in describe())
+
+
+def build_snapshot(entries: Iterable[Entry]) -> Snapshot:
+    """Group facts by part and relation."""
     parts: dict[str, dict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
-    for describe in (_formats, _http_api, _commands, _settings, _codes, _client):
-        for name, relation, fact in describe():
-            parts[name][relation].add(fact)
+    for name, relation, fact in entries:
+        parts[name][relation].add(fact)
     return {
         name: {relation: sorted(facts) for relation, facts in sorted(part.items())}
         for name, part in sorted(parts.items())
@@ -67,94 +62,76 @@ def encode_snapshot(snapshot: Snapshot) -> str:
     return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
+def get_rules(snapshot: Snapshot) -> int:
+    """Return the latest rules version that the described software supports."""
+    return int(snapshot["rules"]["supported"][0])
+
+
 def find_breaking_changes(released: Snapshot, current: Snapshot) -> Iterator[str]:
-    """Yield a sentence for everything that `released` promised and `current` does not keep.
+    """Yield a message for each part that breaks `released`: what changed, and what to do instead.
 
-    A format's package is not part of its bytes, so one that has moved is compared in its new place.
+    A format's module is not part of its bytes, so one that has moved is compared in its new place.
     """
-    added = {_strip_package(name): part for name, part in current.items() if name not in released}
+    new_rules = range(get_rules(released) + 1, get_rules(current) + 1)
+    added = {_strip_module(name): part for name, part in current.items() if name not in released}
     for name, before in released.items():
-        after = current.get(name, added.get(_strip_package(name)))
-        if after is None:
-            yield f"{name} is gone"
+        kind = before.get("kind", ["interface"])[0]
+        if name in MIGRATED and kind in ("local", "store"):
             continue
-        for fact in sorted({*before.get("offers", ())} - {*after.get("offers", ())}):
-            yield f"{name} no longer has {fact}"
-        for fact in sorted({*after.get("requires", ())} - {*before.get("requires", ())}):
-            yield f"{name} now requires {fact}"
+        if kind != "interface":
+            name, before = _rename(name), {key: list(map(_rename, x)) for key, x in before.items()}
+        after = current.get(name, added.get(_strip_module(name)))
+        if after is not None:
+            changes = list(_compare(kind, before, after, new_rules))
+        else:  # these are names in the code, which may be refactored away
+            changes = [] if name.startswith(("constant ", "decoder of ")) else ["is gone"]
+        if changes:
+            yield "\n".join([*(f"{name} {each}" for each in changes), f"    {ADVICE[kind]}"])
 
 
-def _strip_package(name: str) -> str:
-    return re.sub(r"^format \w+\.", "format ", name)
+def _strip_module(name: str) -> str:
+    return re.sub(r"^format [\w.]+\.", "format ", name)
 
 
-# Formats.
+def _rename(text: str) -> str:
+    return re.sub(r"\w+", lambda word: RENAMED.get(word[0], word[0]), text) if RENAMED else text
 
 
-def _formats() -> Iterator[Entry]:
-    for package in ("ledger", "consensus", "contracts", "common", "audit", "node"):
-        for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
-            if module.name.startswith(TRANSIENT_MODULES) or module.name.endswith("__main__"):
-                continue
-            for name, cls in inspect.getmembers(import_module(module.name), inspect.isclass):
-                if cls.__module__ == module.name and _is_format(cls):
-                    # Without the module, so that a format can move within its package.
-                    yield from describe_struct(f"format {package}.{name}", cls)
-    for kind, contract in CONTRACTS.items():
-        yield f"record kind {kind}", "offers", f"body {contract.body._decoder.type.__name__}"
-    for value in vars(store_keys).values():
-        if isinstance(value, bytes):
-            yield "store", "offers", f"key {value!r}"
+def _compare(kind: str, before: Part, after: Part, new_rules: range) -> Iterator[str]:
+    old, new = {*before.get("offers", ())}, {*after.get("offers", ())}
+    for fact in sorted(old - new):
+        yield f"no longer has {fact}"
+    for fact in sorted({*after.get("requires", ())} - {*before.get("requires", ())}):
+        yield f"now requires {fact}"
+    for fact in sorted(new - old):
+        declared = re.search(r" \(rules (\d+)\)$", fact)
+        has_rules = declared is not None and int(declared[1]) in new_rules
+        if not _may_gain(kind, fact, old, new, has_rules=has_rules):
+            needs_rules = kind == "ledger" and not has_rules
+            reason = f", which needs a rules version above {new_rules.start - 1}"
+            yield f"gains {fact}{reason if needs_rules else ''}"
 
 
-def _is_format(cls: type) -> bool:
-    return issubclass(cls, msgspec.Struct) and (
-        cls.__struct_config__.array_like
-        or cls.__struct_config__.forbid_unknown_fields
-        or cls.__name__ in STORED_AS_MAPS.get(cls.__module__, ())
-    )
-
-
-def describe_struct(part: str, cls: type) -> Iterator[Entry]:
-    """Describe a struct's tag, and each field's position, type, limits and default."""
-    struct = types.type_info(cls)
-    assert isinstance(struct, types.StructType)
-    yield part, "offers", f"{'array' if struct.array_like else 'map'} with tag {struct.tag}"
-    for index, field in enumerate(struct.fields):
-        name = f"{index} {field.name}" if struct.array_like else field.encode_name
-        for variant in _list_variants(field.type):
-            yield part, "offers", f"{name}: {variant}"
-        if field.required:
-            yield part, "requires", name
-        elif field.default is not msgspec.NODEFAULT:
-            yield part, "offers", f"{name} = {msgspec.json.encode(field.default).decode()}"
-
-
-def _list_variants(info: Any) -> list[str]:
-    """Describe each alternative of a type separately, so that a union can gain members."""
-    kind = type(info).__name__.removesuffix("Type").lower()
-    match info:
-        case types.Metadata():
-            return _list_variants(info.type)
-        case types.UnionType():
-            return [each for member in info.types for each in _list_variants(member)]
-        case types.LiteralType():
-            return [repr(value) for value in info.values]
-        case types.EnumType():
-            return [repr(member.value) for member in info.cls]
-        case types.TupleType():
-            items = enumerate(info.item_types, 1)
-            count = len(info.item_types)
-            return [
-                f"item {n}/{count} {each}" for n, item in items for each in _list_variants(item)
-            ]
-        case _ if hasattr(info, "cls"):
-            return [info.cls.__name__]
-    values = {name: getattr(info, name) for name in info.__struct_fields__}
-    inner = {name: value for name, value in values.items() if isinstance(value, types.Type)}
-    limits = [f"{name}={x}" for name, x in values.items() if x is not None and name not in inner]
-    kind += f"({', '.join(limits)})" if limits else ""
-    return [f"{kind} of {each}" for x in inner.values() for each in _list_variants(x)] or [kind]
+def _may_gain(kind: str, fact: str, old: set[str], new: set[str], *, has_rules: bool) -> bool:
+    field, _, variant = fact.partition(": ")
+    is_new_field = not any(each.startswith(f"{field}: ") for each in old)
+    choice = re.match(r".*? (value|member) ", fact)
+    is_new_choice = choice is not None and any(each.startswith(choice[0]) for each in old)
+    if choice is not None and not is_new_field and not is_new_choice:
+        return False  # the field was no enumeration or union, so older software calls it invalid
+    match kind:
+        case "sealed":
+            return False
+        case "envelope":
+            return is_new_choice and variant.startswith("member ")
+        case "ledger":
+            return has_rules
+        case "file":
+            omitted = re.compile(rf"{re.escape(field)}: default .*, omitted")
+            return is_new_choice or (is_new_field and any(map(omitted.match, new)))
+        case "local":
+            return has_rules or (is_new_field and "unknown fields: ignored" in old)
+    return True
 
 
 # The HTTP API.
@@ -222,6 +199,7 @@ def _find_references(value: Any, schemas: Mapping[str, Any], found: set[str]) ->
 
 
 def _commands() -> Iterator[Entry]:
+    yield from (("exit codes", "offers", f"{each.value} {each.name}") for each in ExitCode)
     for name, command in pages.commands().items():
         part = f"command {name}"
         yield part, "offers", "--help"
@@ -247,9 +225,6 @@ def _settings() -> Iterator[Entry]:
     for name, cls in inspect.getmembers(source_config, dataclasses.is_dataclass):
         if name.endswith("Settings"):
             yield from _describe_settings(f"settings {name}", "", types.type_info(cls))
-    for name, rule in SETTINGS.items():  # part of the rules, so the values are fixed too
-        limits = f"default {rule.default}, from {rule.minimum} to {rule.maximum}"
-        yield f"consortium setting {name}", "offers", limits
 
 
 def _describe_settings(part: str, prefix: str, table: Any) -> Iterator[Entry]:

@@ -1,21 +1,22 @@
-"""Records the golden data: the files that this version's nodes and commands write.
+"""Records the golden data of a release, in a new directory that is named after its version.
 
     .venv/bin/python tests/conformance/golden/make.py
 
-The tests read them to catch accidental changes (`test_current_data.py`). Run this again only for a
-release, or after a deliberate break that the changelog lists. It replaces the files in `current/`.
-The data of earlier versions is never recorded again: it must be refused (`test_older_data.py`).
+Run this once for each release, after setting the version in `pyproject.toml`. The data never
+changes: the tests check every later version against it. `current` links to the latest release.
 
-`interfaces.json` lists the formats, routes, commands, settings and error codes
-(`interfaces.py`). `data.tar.xz` contains:
+`interfaces.json` describes the formats, rules and interfaces (`interfaces.py`). `log.xz` has log
+entries with their results (`log.py`). `characters.json` lists the characters that a record may
+contain. `data.tar.xz` contains the files that the release's nodes and commands wrote:
 
     health/ housing/   the nodes of two departments that exchanged data; only health is a voter
     housing.backup     a backup of housing's node
     memory/            an auditor's trusted checkpoint for their ledger
     mirror/            an auditor's mirror of that ledger, with its tables and findings
+    export/            a ledger export of that ledger
     bundles/           the evidence bundle of each exchange, saved by the Python client
     services/          two nodes with a write, a usage index and the proof of an access log
-    every-kind/        a ledger with every record kind
+    every-kind/        a ledger with every record kind, as a store and as a ledger export
     proofs/            a proof of each kind, evidence, and the expected statements
     elected/           proofs after a voter change, with the voter chain
     test-secrets.json  tokens, the backup's recovery key, ports and grants
@@ -26,11 +27,14 @@ The keys and tokens are generated for these tests and are valid nowhere else.
 import json
 import os
 import re
+import shutil
 import sqlite3
+import subprocess
 import sys
 import tarfile
 import tempfile
 import time
+import tomllib
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -44,12 +48,14 @@ from concordat_client import Client  # noqa: E402
 from support.cluster import Cluster, build_command, run  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key  # noqa: E402
+from support.recorded_values import list_accepted_characters  # noqa: E402
 from support.write_load import has_converged, offer, wait_for  # noqa: E402
 from unit.contracts.golden import golden_ledger  # noqa: E402
 from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario  # noqa: E402
 from unit.contracts.harness import THIRD_PARTY  # noqa: E402
 
 from conformance.golden.interfaces import encode_snapshot, take_snapshot  # noqa: E402
+from conformance.golden.log import list_missing_cases, read_log  # noqa: E402
 from conformance.golden.service_scenario import make_services  # noqa: E402
 from conformance.vectors.proof_files import golden_proofs, golden_results  # noqa: E402
 from conformance.verifiers.voter_change import (  # noqa: E402
@@ -57,6 +63,8 @@ from conformance.verifiers.voter_change import (  # noqa: E402
     get_voter_chain,
     proofs_after_change,
 )
+from contracts.consortium import RULES_SUPPORTED  # noqa: E402
+from contracts.refusals import REFUSALS  # noqa: E402
 from contracts.state_machine import ExecutedBlock  # noqa: E402
 from ledger.blocks import ConfigChange  # noqa: E402
 from ledger.genesis import Setting  # noqa: E402
@@ -200,25 +208,75 @@ def filter_tar_member(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
     return None if EXCLUDED_FILES.search(info.name) else info
 
 
-def main(arguments: list[str]) -> int:
-    """Replace the files in `current/`. Returns 0 on success, 2 on misuse."""
+def make_export(store: Path, genesis: Path, target: Path) -> None:
+    """Export the ledger in a store."""
+    with tempfile.TemporaryDirectory() as name:
+        os.environ["CONCORDAT_AUDIT_STATE_DIR"] = f"{name}/memory"
+        mirror = ("--mirror", f"{name}/mirror")
+        source = (str(store), "--genesis", str(genesis))
+        run(build_command("concordat", "audit", "sync", *source, *mirror))
+        run(build_command("concordat", "audit", "export", *mirror, "-o", str(target)))
+
+
+def make_data(path: Path) -> None:
+    """Write the archive of the files that nodes and commands write."""
+    with tempfile.TemporaryDirectory(prefix="concordat-golden-") as name:
+        folder = Path(name)
+        every_kind = folder / "every-kind"
+        make_nodes(folder)
+        make_export(folder / "housing/data", folder / "genesis.json", folder / "export")
+        make_every_kind(every_kind)
+        make_export(every_kind / "data", every_kind / "genesis.json", every_kind / "export")
+        make_proofs(folder)
+        make_services(folder / "services")
+        with tarfile.open(path, "w:xz") as archive:
+            archive.add(folder, arcname=".", filter=filter_tar_member)
+
+
+def make_log(path: Path) -> None:
+    """Record the entries that the contract tests execute. They must pass, and be complete."""
+    command = [sys.executable, "-m", "pytest", "-q", "tests/unit/contracts"]
+    command += ["-p", "conformance.golden.log_recorder", f"--golden-log={path}"]
+    command += ["-m", "not slow and not extended"]
+    # These generate thousands of random records.
+    command += ["--ignore-glob=*_properties.py", "--ignore-glob=*test_workload.py"]
+    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": "tests"}, check=True)
+    missing = list_missing_cases(read_log(path), rules=RULES_SUPPORTED, released_codes=REFUSALS)
+    if missing:
+        sys.exit(f"No test in tests/unit/contracts executes {missing}. Add one for each.")
+
+
+def read_version() -> str:
+    """Return the project's version."""
+    return str(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"])
+
+
+def main(arguments: list[str], parent: Path = HERE) -> int:
+    """Record this version's data in `parent`. Returns 0 on success, and 2 on misuse."""
     if arguments:
         print(__doc__)
         return 2
-    target = HERE / "current"
-    interfaces = encode_snapshot(take_snapshot())
-    with tempfile.TemporaryDirectory(prefix="concordat-golden-") as name:
-        folder = Path(name)
-        make_nodes(folder)
-        make_every_kind(folder / "every-kind")
-        make_proofs(folder)
-        make_services(folder / "services")
-        target.mkdir(exist_ok=True)
-        with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
-            archive.add(folder, arcname=".", filter=filter_tar_member)
-    (target / "interfaces.json").write_text(interfaces, encoding="ascii")
-    size = (target / "data.tar.xz").stat().st_size
-    print(f"{target}: {size:,} bytes")
+    version = read_version()
+    target = parent / version
+    if target.exists() or not re.fullmatch(r"\d+\.\d+\.\d+", version):
+        print(
+            f"Version {version} has its golden data already, or is not a release. If a test fails "
+            "on that data, change the code as its message says.",
+            file=sys.stderr,
+        )
+        return 2
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name) / version
+        folder.mkdir()
+        (folder / "interfaces.json").write_text(encode_snapshot(take_snapshot()), encoding="ascii")
+        characters = json.dumps(list_accepted_characters())
+        (folder / "characters.json").write_text(characters + "\n", encoding="ascii")
+        make_log(folder / "log.xz")
+        make_data(folder / "data.tar.xz")
+        shutil.move(folder, target)
+    (parent / "current").unlink(missing_ok=True)
+    (parent / "current").symlink_to(version)
+    print(f"{target}: {sum(each.stat().st_size for each in target.iterdir()):,} bytes")
     return 0
 
 

@@ -211,12 +211,6 @@ def _record_vectors() -> Iterator[Vector]:
     yield refused("attachment", "no-items", "an attachment has at least one item", encode(()))
     item = (bytes(4097),)
     yield refused("attachment", "long-item", "an item has at most 4,096 bytes", encode(item))
-    yield refused(
-        "propose",
-        "default",
-        "a later field with its default value must be omitted",
-        encode(((12, 2, False), "as agreed")),
-    )
 
 
 def _block_vectors() -> Iterator[Vector]:

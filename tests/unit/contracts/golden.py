@@ -1,7 +1,4 @@
-"""A scripted ledger with every record kind. Run as a script, it prints the final hashes.
-
-Any change to these hashes means that nodes of different versions would diverge.
-"""
+"""A scripted ledger with every record kind. Run as a script, it prints the final hashes."""
 
 from contracts.admin_events import AdminEvent
 from contracts.catalogue import DatasetWithdraw

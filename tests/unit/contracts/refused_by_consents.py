@@ -98,3 +98,9 @@ def withdrawal_by_a_former_portal(governance: GovernanceScenario) -> Submission:
     governance.accept(give_record(governance, add_consent_grant(governance)))
     governance.pass_proposal(AddIssuer(CONSUMER, sign_in_issuer()))
     return withdraw_record(governance)
+
+
+@refused("unknown-grant")
+def consent_to_unknown_grant(governance: GovernanceScenario) -> Submission:
+    add_consent_grant(governance)
+    return give_record(governance, fake_id("no grant"))

@@ -21,6 +21,7 @@ from contracts.membership import (
     AdmitNode,
     ChangeSetting,
     ChangeVoters,
+    RemoveCoApprover,
     RemoveIssuer,
     ReplaceNode,
     ResumeDepartment,
@@ -331,6 +332,11 @@ def unknown_node_as_voter(governance: GovernanceScenario) -> Submission:
 def retired_node_as_voter(governance: GovernanceScenario) -> Submission:
     governance.pass_proposal(RetireNode(governance.node_of(THIRD_PARTY)))
     return governance.proposal(ChangeVoters((governance.node_of(THIRD_PARTY),), ()))
+
+
+@refused("unknown-dataset")
+def co_approver_of_unknown_dataset(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(RemoveCoApprover("health", "pupils", THIRD_PARTY))
 
 
 @refused("limit-reached")

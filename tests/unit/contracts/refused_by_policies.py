@@ -1,9 +1,13 @@
 """Refusal cases for policies and emergencies."""
 
+from msgspec.structs import replace
+
+from contracts.catalogue import parse_description
 from contracts.emergencies import EmergencyConfirm
 from contracts.policies import (
     PolicyWithdraw,
 )
+from ledger.codec import encode
 from unit.contracts.builders import (
     add_confirmed_emergency,
     emergency,
@@ -13,6 +17,7 @@ from unit.contracts.builders import (
     review,
     with_dataset_withdrawn,
 )
+from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
     DATASET,
@@ -21,8 +26,11 @@ from unit.contracts.harness import (
     THIRD_PARTY,
     Scenario,
     Submission,
+    description,
     fake_id,
+    offer,
 )
+from unit.contracts.refused_by_consents import CONSENT, add_consent_grant
 from unit.contracts.refused_by_state_machine import refused
 
 HOUR_MS = 3_600_000
@@ -35,6 +43,11 @@ HOUR_MS = 3_600_000
 def automatic_approval_after_revocation(scenario: Scenario) -> Submission:
     scenario.accept(policy_record(scenario), scenario.decide(PROVIDER, "revoke"))
     return policy_decision(scenario, scenario.add_request())
+
+
+@refused("invalid-document")
+def policy_with_bidirectional_override(scenario: Scenario) -> Submission:
+    return policy_record(scenario, document="// \u202e".encode())
 
 
 @refused("unknown-dataset")
@@ -227,3 +240,15 @@ def seventeenth_unreviewed_emergency(scenario: Scenario) -> Submission:
     started = emergency(scenario)
     scenario.accept(started)
     return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))
+
+
+@refused("steward-required")
+def automatic_approval_of_nested_field_under_consent(governance: GovernanceScenario) -> Submission:
+    add_consent_grant(governance)
+    nested = replace(parse_description(description()), nested_fields=("district",))
+    governance.accept(
+        governance.sign(PROVIDER, "dataset.publish", offer("pupils"), document=encode(nested)),
+        policy_record(governance, name="pupils"),
+    )
+    grant_id = governance.add_request(dataset="pupils", legal_basis=CONSENT)
+    return policy_decision(governance, grant_id)

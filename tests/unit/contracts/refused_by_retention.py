@@ -110,3 +110,30 @@ def tag_key_for_future_period(scenario: Scenario) -> Submission:
 @refused("epoch-mismatch")
 def tag_key_for_past_period(scenario: Scenario) -> Submission:
     return key_record(scenario, 2, current_period(scenario) - 2)
+
+
+@refused("nothing-to-change")
+def second_hold(scenario: Scenario) -> Submission:
+    scenario.accept(hold_record(scenario, PROVIDER))
+    return hold_record(scenario, PROVIDER)
+
+
+@refused("unknown-grant")
+def hold_on_unknown_grant(scenario: Scenario) -> Submission:
+    return scenario.sign(PROVIDER, "retention.hold", GrantDecision(bytes(32), "a lawsuit"))
+
+
+@refused("retention-not-due")
+def destruction_after_block_time(scenario: Scenario) -> Submission:
+    node_id = scenario.city.checkpoint_signer(PROVIDER).public_key
+    at_block_time = RetentionDestroyed(node_id, scenario.time_ms + 1_000)
+    scenario.accept(scenario.sign(PROVIDER, "retention.destroyed", at_block_time))
+    body = RetentionDestroyed(node_id, scenario.time_ms + 1_001)
+    return scenario.sign(PROVIDER, "retention.destroyed", body)
+
+
+@refused("nothing-to-change")
+def repeated_destruction(scenario: Scenario) -> Submission:
+    first, second = (destruction_record(scenario, PROVIDER) for _ in range(2))
+    scenario.accept(first)
+    return second

@@ -223,6 +223,13 @@ def implausible_item_count(scenario: Scenario) -> Submission:
     return scenario.sign(PROVIDER, "exchange.denials", body, items=items)
 
 
+@refused("invalid-lines")
+def denial_of_no_request(scenario: Scenario) -> Submission:
+    items = items_of({scenario.grant_id: [receipt(1), receipt(2)]})
+    body = Denials((DenialLine(scenario.grant_id, 2, items_root(items), 1),))
+    return scenario.sign(PROVIDER, "exchange.denials", body, items=items)
+
+
 @refused("attachment-mismatch")
 def lines_counting_too_few_items(scenario: Scenario) -> Submission:
     body = Receipts(receipt_lines({scenario.grant_id: [receipt(1)]}))

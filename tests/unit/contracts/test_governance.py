@@ -6,6 +6,7 @@ from support.factories import START_MS, InMemoryConsortium, node_description, si
 
 from contracts.consortium import (
     DEPARTMENT_KEYS_MAX,
+    NODES_MAX,
     config_change_between,
     department_of_key,
     get_active_departments,
@@ -666,3 +667,11 @@ def test_stored_proposal_matches_its_record(governance: GovernanceScenario) -> N
     }
     assert get_member(governance.state, "nobody") is None
     assert get_node(governance.state, fake_id("nobody")) is None
+
+
+@pytest.mark.parametrize(("nodes", "codes"), [(NODES_MAX - 1, []), (NODES_MAX, ["limit-reached"])])
+def test_node_is_admitted_only_below_limit_of_consortium(nodes: int, codes: list[str]) -> None:
+    names = tuple(f"department-{number:02}" for number in range(nodes))
+    governance = GovernanceScenario(InMemoryConsortium(names), with_grant=False)
+    admission = AdmitNode(governance.enrolment(names[0], 1))
+    assert governance.codes(governance.proposal(admission, names[0])) == codes

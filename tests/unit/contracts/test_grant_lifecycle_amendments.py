@@ -1,16 +1,19 @@
 """What an amendment can change, and what the grant remembers of its earlier versions."""
 
+from hashlib import sha256
 from typing import Any
 
 import pytest
 from support.factories import START_MS
 
 from contracts.grants import CombinedTerms, GrantApprove, GrantRequest, PartialApproval
+from contracts.membership import AdoptDocument
 from contracts.row_filters import RowCondition
-from contracts.state import adopted_document_key
-from contracts.vocabularies import Terms
+from contracts.shared_documents import DocumentPublish
+from contracts.vocabularies import Term, Vocabulary
 from ledger.codec import encode
 from unit.contracts.builders import amendment
+from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import DAY_MS, LEGAL_BASIS, PROVIDER, THIRD_PARTY, Scenario
 
 FIXED: dict[str, tuple[Any, str]] = {
@@ -66,9 +69,12 @@ def test_fields_that_were_never_approved_do_not_count(scenario: Scenario) -> Non
 
 
 def test_grant_whose_purpose_left_the_vocabulary_can_only_be_narrowed() -> None:
-    scenario = Scenario()
-    terms = Terms(("city:SocialHousing",), (LEGAL_BASIS,))
-    scenario.state[adopted_document_key("vocabulary")] = encode(terms)
+    scenario = GovernanceScenario()
+    purposes, legal_bases = (Term("dpv:PublicBenefit", None, ""),), (Term(LEGAL_BASIS, None, ""),)
+    document = encode(Vocabulary("The city's", purposes, legal_bases))
+    body = DocumentPublish("vocabulary")
+    scenario.accept(scenario.sign(PROVIDER, "document.publish", body, document=document))
+    scenario.pass_proposal(AdoptDocument("vocabulary", PROVIDER, sha256(document).digest()))
     renewal = amendment(scenario, valid_until_ms=START_MS + 2 * DAY_MS)
     assert scenario.codes(renewal) == ["unknown-purpose"]
     assert scenario.codes(amendment(scenario, modes=("lookup", "search"))) == ["unknown-purpose"]

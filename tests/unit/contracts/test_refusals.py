@@ -6,14 +6,12 @@ Codes that only a provider's gateway returns are triggered through
 
 import msgspec
 import pytest
+from conformance.golden.log import FAILING_CONTRACTS, PROVIDER_SIDE
 from support.factories import InMemoryConsortium
 
-from contracts.catalogue import DatasetWithdraw
 from contracts.exchanges import DenialLine, ExchangeRequest, find_request_refusal
 from contracts.refusals import REFUSALS, Refusal
-from contracts.registry import CONTRACTS, Contract
-from contracts.state import Context
-from ledger.codec import Decoder
+from contracts.registry import CONTRACTS
 from ledger.records import Record
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
@@ -32,25 +30,13 @@ from unit.contracts.harness import (
 from unit.contracts.refused_by_governance import ALL_CASES
 from unit.contracts.refused_by_state_machine import Case
 
-PROVIDER_SIDE = ("consent-required", "delivered-externally", "subjects-exhausted", "query-refused")
-"""Codes that no contract returns, because contracts never see the query or whom it names.
-
-The last two come from the gateway (see `tests/integration/exchanges/test_refused_exchanges.py`).
-"""
-
 SMALL_BLOCKS = InMemoryConsortium(settings=(("records-per-block", 2),))
-
-
-def _write_then_raise(context: Context, body: object) -> Refusal | None:
-    context.state.put(b"half", b"done")
-    raise ValueError("a mistake in a contract")
 
 
 @pytest.fixture
 def failing_contract(monkeypatch: pytest.MonkeyPatch) -> None:
     """Register a record kind whose contract writes to the state and then raises."""
-    form = Decoder(DatasetWithdraw, what="test", bytes_max=4096)
-    monkeypatch.setitem(CONTRACTS, "test.fails", Contract(form, _write_then_raise, None))
+    monkeypatch.setitem(CONTRACTS, "test.fails", FAILING_CONTRACTS["test.fails"])
 
 
 @pytest.mark.usefixtures("failing_contract")

@@ -1,6 +1,5 @@
 """Tests for canonical encoding, and for text validation across Python versions."""
 
-from hashlib import sha256
 from typing import Annotated, Literal
 
 import msgpack
@@ -8,6 +7,8 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.golden_data import RELEASES, read_golden
+from support.recorded_values import list_accepted_characters
 
 from ledger.codec import (
     _ASSIGNED_SINCE,
@@ -132,10 +133,14 @@ def test_ranges_added_after_unicode_14_have_exact_bounds() -> None:
     assert not _is_later_than_14(ord("a")) and not _is_later_than_14(0x10FFFF)
 
 
-def test_accepted_code_points_are_independent_of_python_version() -> None:
-    accepted = [each for each in range(0x110000) if text_error(chr(each)) is None]
-    digest = sha256(",".join(map(str, accepted)).encode()).hexdigest()
-    assert (len(accepted), digest[:16]) == (280_941, "4bd4f7ba4b04c8ad")
+def test_accepted_characters_are_those_of_every_release() -> None:
+    accepted = {*list_accepted_characters()}
+    for release in RELEASES:
+        changed = sorted(accepted ^ {*read_golden(release, "characters.json")})
+        assert not changed, (
+            f"Nodes would disagree about the characters in {changed[:6]}. Instead, keep the set. "
+            "If a later Python assigns more code points, add them to `_ASSIGNED_SINCE`."
+        )
 
 
 @pytest.mark.parametrize("field", [{"note": "e\u0301"}, {"inner": (Inner("ok"), Inner("\x00"))}])

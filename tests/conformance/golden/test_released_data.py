@@ -1,4 +1,4 @@
-"""The code still reads the recorded golden data. See `make.py`."""
+"""The code still reads the files that each release wrote. See `make.py`."""
 
 import json
 import re
@@ -6,21 +6,25 @@ import time
 from pathlib import Path
 from typing import Any
 
+import concordat_client
 import pytest
 from click.testing import CliRunner
+from concordat_client import proofs as client_proofs
+from concordat_client.trust import TrustRoot
 from support import event_loop
 from support.browser_verifier import compare
 from support.cluster import Cluster
 from support.forensics import list_exchanges
-from support.golden_data import unpack_golden
+from support.golden_data import RELEASES, unpack_golden
+from support.recorded_values import keeps
 from support.write_load import has_converged, verify, wait_for
 
 from audit.evidence.format import check_evidence
 from audit.proofs.verify import check_proof
 from cli.main import main as concordat
 from conformance.golden.service_scenario import check_services
+from conformance.independent.test_export import check_export
 from conformance.vectors.proof_files import proof_to_json
-from conformance.verifiers.differential import VerifierComparison
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config
@@ -28,14 +32,14 @@ from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.replication.credentials.identity import load_identity
 
-UNSUPPORTED_BY_CLIENT = ("consent.json", "omission.json")
+UNSUPPORTED_BY_CLIENT = ("consent.json", "evidence.json", "omission.json")
 
 
-@pytest.fixture(scope="module")
-def golden(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Unpack a copy of the golden data."""
+@pytest.fixture(scope="module", params=RELEASES)
+def golden(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Unpack a copy of a release's data."""
     folder = tmp_path_factory.mktemp("golden")
-    unpack_golden("current", folder)
+    unpack_golden(request.param, folder)
     return folder
 
 
@@ -63,41 +67,64 @@ def test_golden_ledgers_verify(golden: Path, monkeypatch: pytest.MonkeyPatch) ->
         assert ("extends the trusted checkpoint" in output) == (store != "every-kind/data"), output
 
 
-def test_golden_proofs_and_evidence_prove_same_statements(golden: Path, project: Path) -> None:
+def test_golden_exports_verify(golden: Path) -> None:
+    for export in (golden / "export", golden / "every-kind/export"):
+        genesis = ("--genesis", export / "genesis.json")
+        run_command(concordat, "audit", "verify", export, *genesis, "--no-state")
+    assert check_export(golden / "export")["exchange.receipts"] == 2
+
+
+def test_new_export_has_same_files_as_golden_export(golden: Path, tmp_path: Path) -> None:
+    folder = golden / "every-kind"
+    source = (folder / "data", "--genesis", folder / "genesis.json")
+    run_command(concordat, "audit", "sync", *source, "--mirror", tmp_path / "mirror")
+    run_command(
+        concordat, "audit", "export", "--mirror", tmp_path / "mirror", "-o", tmp_path / "new"
+    )
+    names = [x.relative_to(folder / "export") for x in folder.glob("export/**/*") if x.is_file()]
+    assert names
+    for name in names:
+        assert (tmp_path / "new" / name).read_bytes() == (folder / "export" / name).read_bytes(), (
+            name
+        )
+
+
+def test_golden_proofs_and_evidence_prove_same_statements(golden: Path) -> None:
     folder = golden / "proofs"
     genesis = parse_genesis_file((folder / "genesis.json").read_bytes())
-    comparison = VerifierComparison(genesis)
+    trust = TrustRoot(genesis.to_json())
     for name, shown in json.loads((folder / "shown.json").read_bytes()).items():
         data = (folder / name).read_bytes()
         if name == "evidence.json":
             found = check_evidence(data, genesis).facts()
-        else:  # the Python client does not support every kind of proof
-            assert name in UNSUPPORTED_BY_CLIENT or comparison.compare_verdicts(data), (
-                f"both refuse {name}"
-            )
+        else:
             found = proof_to_json(check_proof(data, genesis))
-        assert json.loads(json.dumps(found)) == shown
+        assert keeps(shown, json.loads(json.dumps(found))), f"{name} now proves {found}"
+        if name not in UNSUPPORTED_BY_CLIENT:
+            facts = json.loads(json.dumps(client_proofs.check_proof(data, trust).facts))
+            assert keeps(shown["facts"], facts, ignored=()), f"the client reads {name} as {facts}"
 
 
 def test_golden_proofs_verify_after_voter_change(golden: Path) -> None:
     folder = golden / "elected"
     genesis = parse_genesis_file((folder / "genesis.json").read_bytes())
-    comparison = VerifierComparison(genesis, (folder / "voters.json").read_bytes())
+    voters = (folder / "voters.json").read_bytes()
     proofs = sorted(folder.glob("[0-9]*.json"))
     assert proofs
-    assert all(comparison.compare_verdicts(path.read_bytes()) for path in proofs)
+    for data in map(Path.read_bytes, proofs):
+        by_client = client_proofs.check_proof(data, TrustRoot(genesis.to_json(), voters))
+        assert check_proof(data, genesis, voters).signers == by_client.signers
 
 
-def test_browser_verifies_golden_proofs(golden: Path, project: Path) -> None:
+def test_browser_verifies_golden_proofs(golden: Path) -> None:
     files = []
     for folder, voters in ((golden / "proofs", None), (golden / "elected", "voters.json")):
         chain = voters and (folder / voters).read_bytes()
         names = ("record", "receipt", "grant") if voters is None else ("0", "1", "2")
         genesis = (folder / "genesis.json").read_bytes()
         files += [((folder / f"{name}.json").read_bytes(), genesis, chain) for name in names]
-    assert compare(project / "client" / "concordat_client" / "browser" / "verify.js", files) == len(
-        files
-    )
+    verifier = Path(concordat_client.__file__).parent / "browser" / "verify.js"
+    assert compare(verifier, files) == len(files)
 
 
 def test_golden_backup_verifies_and_restores(golden: Path, tmp_path: Path) -> None:
