@@ -11,7 +11,7 @@ no random numbers. A *driver* does all of that and calls it, as outlined here
     a message arrives       raft.step(sender, message)
     data to replicate       raft.propose(data)
     a linearizable read     raft.read_index(token)
-    a connection opens      raft.reconnected(peer), raft.peer_version(peer, version)
+    a connection opens      raft.reconnected(peer)
     messages are lost       raft.unreachable(peer), if the driver can detect it
 
     after each of these, until both calls return nothing:

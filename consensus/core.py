@@ -367,10 +367,6 @@ class Raft:
         if self._leading is not None:
             self._leading.unreachable(peer)
 
-    def peer_version(self, peer: NodeId, version: int) -> None:
-        """Report the protocol version of a peer (`consensus.messages`)."""
-        self._outbox.set_version(peer, version)
-
     def persisted(self) -> None:
         """Confirm that the last result of `take_unwritten` is durable."""
         self._outbox.written()

@@ -732,8 +732,6 @@ class Leader:
             return TransferRefused("not-a-voter")
         if self.transferee not in (None, target):
             return TransferRefused("transferring")
-        if not self._outbox.supports(target, m.TimeoutNow):
-            return TransferRefused("too-old")
         if self.transferee is None:
             self.transferee = target
             self._transfer_ticks = 0
@@ -751,9 +749,8 @@ class Leader:
         candidates = [
             (not self.peers[peer].is_active(ticks), -self.peers[peer].match, peer)
             for peer in self._configuration.voters
-            if self._outbox.supports(peer, m.TimeoutNow)
         ]
-        if not candidates or self.transfer(min(candidates)[2]) is not None:
+        if self.transfer(min(candidates)[2]) is not None:
             return False
         self._send_appends(min(candidates)[2], poll=True)
         return True

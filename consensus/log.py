@@ -17,7 +17,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Protocol
 
-from consensus.messages import PROTOCOL_VERSION, AnyMessage, Message, for_version, min_version
+from consensus.messages import AnyMessage
 from consensus.ready import OutgoingMessage, PendingWrite
 from consensus.types import (
     HardState,
@@ -272,8 +272,7 @@ def data_bytes(entries: Iterable[LogEntry]) -> int:
 #
 # A message that needs no write, or whose state is already durable, is sendable immediately. Waiting
 # messages are deduplicated, so a stalled disk accumulates no more than the windows of
-# `consensus.leader` allow. A message is sent only to a peer whose protocol version supports it
-# (`consensus.messages.for_version`).
+# `consensus.leader` allow.
 
 
 class Outbox:
@@ -291,7 +290,6 @@ class Outbox:
         "_in_flight_state",
         "_log",
         "_sendable",
-        "_versions",
         "durable",
     )
 
@@ -302,15 +300,6 @@ class Outbox:
         self._held: list[OutgoingMessage] = []
         self._in_flight: list[OutgoingMessage] | None = None
         self._in_flight_state: HardState | None = None
-        self._versions: dict[NodeId, int] = {}
-
-    def set_version(self, peer: NodeId, version: int) -> None:
-        """Record a peer's protocol version. Until then, the latest version is assumed."""
-        self._versions[peer] = version
-
-    def supports(self, peer: NodeId, kind: type[Message]) -> bool:
-        """Return True if the peer's protocol version supports this kind of message."""
-        return self._versions.get(peer, PROTOCOL_VERSION) >= min_version(kind)
 
     def send(self, to: NodeId, message: AnyMessage) -> None:
         """Send a message that does not depend on any write."""
@@ -358,9 +347,6 @@ class Outbox:
         return tuple(messages)
 
     def _put(self, queue: list[OutgoingMessage], to: NodeId, message: AnyMessage) -> None:
-        supported = for_version(message, self._versions.get(to, PROTOCOL_VERSION))
-        if supported is None:
-            return
-        outgoing = OutgoingMessage(to, supported)
+        outgoing = OutgoingMessage(to, message)
         if queue is self._sendable or outgoing not in queue:
             queue.append(outgoing)

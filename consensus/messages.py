@@ -11,13 +11,8 @@ A message that makes a promise (a vote or an acknowledgement) carries a MAC that
 compute, and the receiver stores it. A sender that has lost its storage asks its peers for its
 promises, and trusts only those with a valid MAC.
 
-| version | supports                                                          |
-|---------|-------------------------------------------------------------------|
-| 1       | elections, replication, reads (tags 1 to 11, and 14)              |
-| 2       | also TimeoutNow, SnapshotOffer (12 and 13)                        |
-
-A node supports every version in `PROTOCOL_VERSIONS`. It sends a peer only messages that the peer's
-version supports, which allows rolling upgrades.
+These messages never change, because a node needs them to reach the block at which new rules take
+effect.
 """
 
 from typing import Annotated
@@ -26,12 +21,6 @@ import msgspec
 from msgspec import Meta
 
 from consensus.types import Consents, Digest, LogEntry, Mac, Number
-
-PROTOCOL_VERSIONS = (1, 2)
-"""The supported protocol versions, oldest first."""
-
-PROTOCOL_VERSION = PROTOCOL_VERSIONS[-1]
-"""The latest version. It is assumed for a peer until the peer reports another."""
 
 SIGNATURE_BYTES_MAX = 64
 """Maximum size of a signature in a message."""
@@ -245,13 +234,3 @@ AnyMessage = (
     | SnapshotOffer
     | NewTerm
 )
-
-
-def min_version(kind: type[Message]) -> int:
-    """Return the first protocol version that supports this kind of message."""
-    return 2 if kind in (TimeoutNow, SnapshotOffer) else 1
-
-
-def for_version(message: AnyMessage, version: int) -> AnyMessage | None:
-    """Return the message if protocol `version` supports it, otherwise None."""
-    return message if version >= min_version(type(message)) else None

@@ -97,9 +97,8 @@ class TransferRefused(msgspec.Struct, frozen=True):
     """A refused leadership transfer.
 
     Attributes:
-        why: "not-leader", "itself" (the target is already the leader), "not-a-voter",
-            "transferring" (to another node), or "too-old" (the target's protocol version does not
-            support transfers).
+        why: "not-leader", "itself" (the target is already the leader), "not-a-voter", or
+            "transferring" (to another node).
     """
 
     why: str

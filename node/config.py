@@ -21,7 +21,6 @@ import msgspec
 from msgspec import Meta
 
 from common.time_zones import get_system_time_zone
-from consensus.messages import PROTOCOL_VERSION
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
 from ledger.witnesses import VerifierKey, parse_verifier_key
@@ -72,9 +71,6 @@ class RpcSection:
     )
     election_ticks: Annotated[int, Meta(ge=4)] = _setting(
         10, "election timeout, in ticks; raise it on every voter if disks or networks are slow"
-    )
-    protocol_version: Annotated[int, Meta(ge=1)] = _setting(
-        PROTOCOL_VERSION, "highest peer protocol version to use"
     )
     queue_messages_max: Annotated[int, Meta(ge=16)] = _setting(
         4_096, "maximum messages queued for one peer"

@@ -128,6 +128,7 @@ class Pipeline:
             metrics=MagicMock(),
             events=SimpleNamespace(height=1),
             first_ledger_id=bytes(32),
+            rules=1,
         )
         self._builder = ResponseBuilder(
             node=cast("Any", node),

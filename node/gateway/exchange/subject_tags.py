@@ -27,7 +27,7 @@ from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
 from contracts.subjects import SubjectsKey, get_proven_tag, is_key_due
 from contracts.usage_index_proofs import iter_period_grants
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.errors import Malformed
 from ledger.quotas import GenerationalCache
 from ledger.store_keys import Get
@@ -317,7 +317,9 @@ class TagKeys:
         assert node.network is not None, "a running node has a network"
         if not node.network.is_responsive(node_id):
             return None
-        response = await call_node(node, node_id, department, TAG_KEY_METHOD, encode(shared))
+        response = await call_node(
+            node, node_id, department, TAG_KEY_METHOD, encode_for_peer(shared, node.rules)
+        )
         if not isinstance(response, RpcError):
             return response
         # A node of the host need not serve every hosted department.

@@ -44,7 +44,7 @@ from contracts.usage_index_proofs import (
     VerifiableAccessLog,
     parse_tag_keys,
 )
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.errors import Malformed
 from ledger.store_keys import Get
 from ledger.types import HASH_BYTES, Hash, Identifier
@@ -231,7 +231,9 @@ class AccessLogService:
             raise SignInRefused("sign-in-refused", "the query names another person")
         if number is None:
             raise SignInRefused("query-refused", "the request names no period")
-        return _SingleAccessLogSource(self, person.identifiers, number, asyncio.get_running_loop())
+        return _SingleAccessLogSource(
+            self, person.identifiers, number, asyncio.get_running_loop(), self._node.rules
+        )
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `access-details` RPC."""
@@ -246,7 +248,8 @@ class AccessLogService:
         except SignInRefused as error:
             raise RpcError(error.code, error.detail) from None
         identifiers = frozenset(person.identifiers)
-        yield encode(tuple(await in_thread(self._get_details, request.exchange_ids, identifiers)))
+        details = await in_thread(self._get_details, request.exchange_ids, identifiers)
+        yield encode_for_peer(tuple(details), self._node.rules)
 
     async def _authenticate(
         self, token: str, portal: str, rate_limiter: LookupRateLimiter, period: int | None = None
@@ -444,8 +447,10 @@ class _SingleAccessLogSource(Source):
         identifiers: Sequence[str],
         period: int,
         loop: asyncio.AbstractEventLoop,
+        rules: int,
     ) -> None:
         self.name = ACCESS_LOG_DATASET
+        self._rules = rules
         self._service = service
         self._identifiers = identifiers
         self._period = period
@@ -463,7 +468,7 @@ class _SingleAccessLogSource(Source):
             self._loop,
             self._cancellation.check,
         )
-        text = base64.b64encode(encode(response)).decode()
+        text = base64.b64encode(encode_for_peer(response, self._rules)).decode()
         for start in range(0, len(text), PART_CHARACTERS):
             part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)
             row = {"part": part, "person": self._identifiers[0]}

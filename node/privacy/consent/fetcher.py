@@ -32,7 +32,7 @@ from contracts.consortium import (
 )
 from contracts.state import consents_list
 from ledger import store_keys
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.errors import Malformed
 from ledger.tree import parse_list_head
 from ledger.types import Hash, Natural, NodeId
@@ -346,7 +346,7 @@ class ConsentFetcher:
     async def _request(
         self, peer: PartyNode, ids: Sequence[bytes]
     ) -> tuple[PartyNode, dict[bytes, bytes | None]]:
-        body = encode(FetchRequest(self._node.events.height, tuple(ids)))
+        body = encode_for_peer(FetchRequest(self._node.events.height, tuple(ids)), self._node.rules)
         response = await call_node(self._node, peer.node_id, peer.party, CONSENT_FETCH_METHOD, body)
         if isinstance(response, bytes):
             with suppress(Malformed):
@@ -397,7 +397,7 @@ class ConsentFetcher:
             raise RpcError("malformed-request", str(error)) from None
         except Unavailable as error:
             raise RpcError(*describe_unavailable(error)) from None
-        yield encode(copies)
+        yield encode_for_peer(copies, self._node.rules)
 
     def _load_copies(self, sender: NodeId, ids: Sequence[bytes]) -> tuple[ConsentCopy, ...]:
         view = self._node.view()

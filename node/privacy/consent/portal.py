@@ -12,7 +12,7 @@ from contracts.consents import (
 )
 from contracts.consortium import find_id_token_refusal
 from contracts.grants import Grant, get_grant
-from ledger.codec import Format, encode
+from ledger.codec import Format, encode_for_peer
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.privacy.consent.fetcher import ConsentFetcher, MissingConsents
@@ -77,7 +77,10 @@ class ConsentPortal:
         for department in dict.fromkeys((grant.request.provider, signed.portal)):
             try:
                 responses = await call_department(
-                    self._node, department, CONSENT_STORE_METHOD, encode(signed)
+                    self._node,
+                    department,
+                    CONSENT_STORE_METHOD,
+                    encode_for_peer(signed, self._node.rules),
                 )
             except RpcError as error:
                 raise ExchangeRefused(error.code, error.detail) from None

@@ -22,7 +22,7 @@ from contracts.consents import (
 from contracts.grants import get_grant
 from contracts.retention import get_consent_retention_ms
 from contracts.state import View
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from ledger.errors import Malformed
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
 from node.gateway.exchange.errors import SignInRefused
@@ -78,7 +78,7 @@ class ConsentRecovery:
             if self._has_retention_ended(end_ms):
                 return None
         stored = self._store.get(state.consent_id)
-        return None if stored is None else encode(stored)
+        return None if stored is None else encode_for_peer(stored, self._node.rules)
 
     async def merge_copy(self, state: Consent, copy: bytes, party: str) -> bool:
         """Store a party's copy, or return False if it cannot be verified.

@@ -3,6 +3,7 @@
 from contracts.consents import ConsentTerms, get_consent_grant
 from contracts.grants import Grant
 from contracts.refusals import Refusal
+from ledger.codec import restrict_to_rules
 from ledger.timestamps import format_time
 from node.gateway.exchange.errors import ExchangeRefused
 from node.replication.runtime.node import Node
@@ -31,7 +32,7 @@ def derive_terms(
     valid_until_ms = request.valid_until_ms
     if until_ms is not None:
         valid_until_ms = min(valid_until_ms, until_ms)
-    return ConsentTerms(
+    terms = ConsentTerms(
         consent_id=consent_id,
         grant_id=grant.grant_id,
         grant_version=grant.version,
@@ -41,6 +42,7 @@ def derive_terms(
         valid_until_ms=valid_until_ms,
         blinding=blinding,
     )
+    return restrict_to_rules(terms, node.rules)  # other nodes recompute their commitment
 
 
 def compute_nonce(node: Node, terms: ConsentTerms) -> str:

@@ -22,7 +22,7 @@ from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
 from contracts.periods import get_cutoff_ms, get_grant_period
 from contracts.usage_index import get_latest_index, is_disclosed, must_recount
-from ledger.codec import Format, encode
+from ledger.codec import Format, encode_for_peer
 from ledger.errors import LedgerError
 from ledger.tree import hashes_of
 from ledger.types import HASH_BYTES
@@ -289,10 +289,10 @@ class UsageIndexer:
         size = 0
         for shared in map(share, ids):
             response.append(shared)
-            size += 0 if shared is None else len(encode(shared))
+            size += 0 if shared is None else len(encode_for_peer(shared, self._node.rules))
             if size > RESPONSE_TARGET_BYTES:
                 break
-        return encode(tuple(response))
+        return encode_for_peer(tuple(response), self._node.rules)
 
     async def _submit(self, kind: str, body: Format) -> None:
         """Submit a record, unless another node of the department was first.

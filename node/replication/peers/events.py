@@ -21,7 +21,7 @@ class PeerEvents:
 
     Attributes:
         on_message: Called with the sender's node id and the payload.
-        on_connected: Called with the peer's node id and the negotiated protocol version.
+        on_connected: Called with the peer's node id.
         on_problem: Called with an error code, a detail and the peer's node id.
         on_unreachable: Called after each failed dial, once the peer has been unreachable for
             `PeerLimits.unreachable_after_s`.
@@ -32,7 +32,7 @@ class PeerEvents:
     """
 
     on_message: Callable[[bytes, bytes], None]
-    on_connected: Callable[[bytes, int], None]
+    on_connected: Callable[[bytes], None]
     on_problem: Callable[[str, str, bytes], None]
     on_unreachable: Callable[[Peer, DialFailure], None]
     on_time: Callable[[bytes, int, int], None]

@@ -13,6 +13,8 @@
 | 7    | StreamEnd                             | rpc: the end of a response                        |
 | 8    | ErrorResponse                         | rpc                                               |
 | 9    | StreamEnd                             | rpc: the caller cancels its request               |
+
+Frames never change, because a node needs them to reach the block at which new rules take effect.
 """
 
 import asyncio
@@ -31,8 +33,8 @@ from ledger.types import Hash, Natural, NodeId
 from node.errors import RETRY_AFTER_S_MAX
 from node.system.tracing import TRACEPARENT_PATTERN
 
-OLDEST_VERSION = 1
-"""The oldest supported protocol version. `consensus.messages` defines the newest."""
+PROTOCOL_VERSION = 1
+"""The only version of the peer protocol. Messages evolve with the rules version instead."""
 
 FRAME_BYTES_MAX = 17 * 1024 * 1024
 """Maximum frame size. It exceeds the largest peer message."""
@@ -122,13 +124,12 @@ class Hello(Format, frozen=True):
     """The first frame that each side sends.
 
     Attributes:
-        version: The newest protocol version that the sender supports. Both sides use the lower of
-            the two.
+        version: The newest protocol version that the sender supports. A higher one than the
+            receiver's is accepted, and its sender must then use the receiver's.
         ledger_id: The sender's ledger.
         node_id: The sender.
         purpose: What the connection carries: `messages`, `bulk` (large messages), `rpc` or
             `transfer` (one RPC at a time).
-        software: The sender's software name and version, for information only.
         address: The sender's host:port if it has moved since its enrolment, else None.
     """
 
@@ -136,14 +137,13 @@ class Hello(Format, frozen=True):
     ledger_id: Hash
     node_id: NodeId
     purpose: Purpose
-    software: Annotated[str, Meta(max_length=100)]
     address: Address | None = None
 
 
 PEER_ERRORS: dict[str, Explanation] = {
     "wrong-version": Explanation(
-        "The other node uses a peer protocol version that this node no longer supports.",
-        "Upgrade that node.",
+        "The two nodes have no peer protocol version in common.",
+        "Upgrade the node that runs the older release.",
     ),
     "wrong-ledger": Explanation(
         "The other node belongs to another ledger.",
@@ -189,10 +189,8 @@ class Request(Format, frozen=True):
         request_id: Chosen by the caller, unique on the connection.
         method: The RPC method's name.
         body: The method's encoded argument.
-        traceparent: The caller's trace context (W3C Trace Context §3.2). Omitted if it is empty.
+        traceparent: The caller's trace context (W3C Trace Context §3.2), or empty.
     """
-
-    later = (1,)
 
     request_id: Natural
     method: Annotated[str, Meta(max_length=80)]

@@ -3,9 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from node.replication.peers.frames import OLDEST_VERSION, Goodbye, Hello, Purpose
-
-SOFTWARE = "concordat/0.4"
+from node.replication.peers.frames import PROTOCOL_VERSION, Goodbye, Hello, Purpose
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +12,6 @@ class LocalNode:
 
     Attributes:
         tls_seed: The Ed25519 seed of the node's TLS key, 32 bytes.
-        version: The newest protocol version that this node supports.
         address: The host:port at which peers reach this node if it has moved, else None.
         predecessors: The ids of the predecessor ledgers, each with the only RPC method that a node
             still on that ledger may call.
@@ -24,14 +21,13 @@ class LocalNode:
     ledger_id: bytes
     node_id: bytes
     tls_seed: bytes = field(repr=False)
-    version: int
     address: str | None
     predecessors: Mapping[bytes, str]
     now_ms: Callable[[], int]
 
     def hello(self, purpose: Purpose) -> Hello:
         """Return this node's hello for a connection of the given purpose."""
-        return Hello(self.version, self.ledger_id, self.node_id, purpose, SOFTWARE, self.address)
+        return Hello(PROTOCOL_VERSION, self.ledger_id, self.node_id, purpose, self.address)
 
     def find_hello_rejection(self, hello: Hello, node_id: bytes) -> Goodbye | None:
         """Return the reason to reject the other side's hello, or None if it is acceptable.
@@ -39,9 +35,9 @@ class LocalNode:
         Args:
             node_id: The node that the connection's TLS certificate belongs to.
         """
-        if hello.version < OLDEST_VERSION:
+        if hello.version < PROTOCOL_VERSION:
             return Goodbye(
-                "wrong-version", f"protocol {hello.version} is older than {OLDEST_VERSION}"
+                "wrong-version", f"protocol {hello.version} is older than {PROTOCOL_VERSION}"
             )
         if hello.ledger_id in self.predecessors:
             return Goodbye("ledger-superseded", f"ledger {self.ledger_id.hex()} is its successor")

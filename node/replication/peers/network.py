@@ -6,7 +6,6 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
-from consensus.messages import PROTOCOL_VERSION
 from node.config import parse_address
 from node.replication.peers.dialer import DialFailure, Resolver
 from node.replication.peers.events import Peer, PeerEvents
@@ -54,7 +53,7 @@ class PeerNetwork:
         listen: str,
         peers: Sequence[Peer],
         on_message: Callable[[bytes, bytes], None],
-        on_connected: Callable[[bytes, int], None],
+        on_connected: Callable[[bytes], None],
         on_problem: Callable[[str, str, bytes], None],
         on_unreachable: Callable[[Peer, DialFailure], None] = lambda _, __: None,
         on_time: Callable[[bytes, int, int], None] = lambda _, __, ___: None,
@@ -62,7 +61,6 @@ class PeerNetwork:
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         handlers: Mapping[str, RpcHandler],
         limits: PeerLimits | None = None,
-        version: int = PROTOCOL_VERSION,
         address: str | None = None,
         predecessors: Mapping[bytes, str] | None = None,
     ) -> None:
@@ -81,7 +79,6 @@ class PeerNetwork:
             ledger_id=ledger_id,
             node_id=node_id,
             tls_seed=tls_seed,
-            version=version,
             address=address,
             predecessors=predecessors or {},
             now_ms=now_ms,

@@ -109,7 +109,6 @@ class OutboundConnector:
                 rejection = self._local.find_hello_rejection(hello, connection.peer.node_id)
                 if rejection is not None:
                     raise self._report_rejection(connection, rejection)
-                connection.version = min(hello.version, self._local.version)
                 connection.is_silent = False
             except BaseException:
                 abort(writer)
@@ -171,7 +170,7 @@ class OutboundConnector:
         replies_task.add_done_callback(on_disconnect)
         ping_task = asyncio.create_task(self._ping(connection))
         try:
-            self._events.on_connected(connection.peer.node_id, connection.version)
+            self._events.on_connected(connection.peer.node_id)
             while not replies_task.done():
                 await connection.small.wake.wait()
                 await writer.drain()

@@ -88,7 +88,6 @@ class PeerConnection:
         dialer: Resolves and dials the peer's address.
         context: The TLS context shared by all connections to this peer.
         last_problem: Code and detail of the problem reported last, so that it is not repeated.
-        version: The negotiated protocol version, 0 before the first handshake.
         pinged_ms: A lower bound on the local time at which the next ping to be answered was sent,
             or None if no reply is awaited.
         pending_pings: The number of pings without a reply.
@@ -105,7 +104,6 @@ class PeerConnection:
         self.dialer = Dialer(peer.address, peer.node_id)
         self.context: ssl.SSLContext | None = None
         self.last_problem = ("", "")
-        self.version = 0
         self.pinged_ms: int | None = None
         self.pending_pings = 0
         self.awaits_reply_since_s: float | None = None

@@ -191,23 +191,6 @@ PeerMessage = (
     | RefusalNotice
 )
 
-_SINCE_VERSION_2 = (
-    PromiseResponse,
-    PromiseRequest,
-    CertificateRequest,
-    BlocksRequest,
-    CertifiedBlocks,
-)
-
-
-def is_supported(message: PeerMessage, version: int) -> bool:
-    """Return True if a peer with this protocol version supports this message.
-
-    For Raft messages, `consensus.messages` decides instead.
-    """
-    return version >= 2 or not isinstance(message, _SINCE_VERSION_2)
-
-
 _COALESCING_KEYS: dict[type, str] = {
     **dict.fromkeys((consensus_messages.Append, consensus_messages.SnapshotOffer), "append"),
     **dict.fromkeys(

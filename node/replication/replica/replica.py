@@ -53,7 +53,6 @@ from node.replication.replica.messages import (
     PromiseRequest,
     PromiseResponse,
     RefusalNotice,
-    is_supported,
 )
 from node.replication.replica.nonce_filter import NonceFilter
 from node.replication.replica.ports import BarrierReady
@@ -196,7 +195,6 @@ class Replica:
         self._is_paused = False
         self._eager_until: dict[NodeId, int] = {}  # by node, including this one: the last tick
         self._last_index_at_tick = 0
-        self._peer_versions: dict[NodeId, int] = {}
         self._raft_write_in_flight = False
         self._is_deferring = self._iteration_due = False
         self._peer_promises = PeerPromises(self._buffer, self._cosigner.latest_signature)
@@ -322,18 +320,9 @@ class Replica:
         """Note that a part of a large message has arrived. This has no effects."""
         self._block_sync.on_bulk_data(sender, size_bytes)
 
-    def on_connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
-        """Send a newly connected peer what it may have missed.
-
-        Args:
-            version: The highest protocol version that both nodes support. A peer whose version has
-                no `PromiseRequest` counts as having recorded no promises.
-        """
-        self._peer_versions[peer] = version
-        self.raft.peer_version(peer, version)
-        if not is_supported(PromiseRequest(), version):
-            self._rollback_check.on_response(peer, (), self.raft, self.chain.tip.voters)
-        elif self.status is ReplicaStatus.CHECKING:
+    def on_connected(self, peer: NodeId) -> None:
+        """Send a newly connected peer what it may have missed."""
+        if self.status is ReplicaStatus.CHECKING:
             self._send(peer, PromiseRequest())
         self.raft.reconnected(peer)
         if self._effects.reported_certificate is not None:
@@ -902,7 +891,4 @@ class Replica:
         return tuple(node for node in self.members if node != self._node_id)
 
     def _send(self, peer: NodeId, message: PeerMessage) -> None:
-        version = self._peer_versions.get(peer)
-        if version is not None and not is_supported(message, version):
-            return
         self._effects.emit(ports.Send(peer, message))

@@ -15,8 +15,7 @@ from typing import Literal
 
 import structlog
 
-from consensus.messages import PROTOCOL_VERSION
-from contracts.consortium import get_node
+from contracts.consortium import RULES_SUPPORTED, get_node, get_setting
 from contracts.state import View
 from contracts.state_machine import Tip, parse_candidate, parse_tip
 from ledger import store_keys
@@ -145,6 +144,7 @@ class Node:
         """
         self_test()
         self.config = config
+        self._rules = 1
         keys_directory = config.path(config.node.keys)
         self._keys = KeyGuard(keys_directory)
         self.identity = self._keys.load_identity()
@@ -212,7 +212,11 @@ class Node:
             on_wait=self._driver.certify_eagerly,
         )
         self._transport = ReplicaTransport(
-            self.replica, self._driver, self.peer_monitor, list_peers=self._list_peers
+            self.replica,
+            self._driver,
+            self.peer_monitor,
+            list_peers=self._list_peers,
+            get_rules=lambda: self.rules,
         )
         self._effects: EffectExecutor = EffectExecutor(
             self.replica,
@@ -258,7 +262,6 @@ class Node:
                 queue_messages_max=self.config.rpc.queue_messages_max,
                 queue_bytes_max=self.config.rpc.queue_bytes_max,
             ),
-            version=min(self.config.rpc.protocol_version, PROTOCOL_VERSION),
             address=self.config.rpc.address or None,
             predecessors={
                 file.ledger_id: SUCCESSOR_GENESIS_METHOD for file in self.genesis.lineage[:-1]
@@ -319,6 +322,13 @@ class Node:
         state.
         """
         return self.replica.chain.view if get_ident() == self._loop_thread_id else self.view()
+
+    @property
+    def rules(self) -> int:
+        """The rules version in force, for which everything that this node sends is encoded."""
+        if self._rules < RULES_SUPPORTED:  # it only rises, so the latest needs no further reads
+            self._rules = max(self._rules, get_setting(self.executed_view(), "rules"))
+        return self._rules
 
     def get_department(self, node_id: NodeId) -> str:
         """Return the department of a node, or "" if the executed state does not list it."""

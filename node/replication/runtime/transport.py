@@ -7,8 +7,8 @@ from functools import partial
 import structlog
 
 from consensus.messages import Append, AppendRefused, AppendReply
-from ledger.codec import encode
-from ledger.errors import Malformed
+from ledger.codec import encode_for_peer
+from ledger.errors import Malformed, RulesNotInForce
 from node.replication.peers import Peer, PeerNetwork
 from node.replication.replica.messages import PEER_MESSAGE, HealthReport, coalescing_key
 from node.replication.replica.ports import Send
@@ -26,6 +26,7 @@ class ReplicaTransport:
 
     Args:
         list_peers: Returns the other members with their current addresses.
+        get_rules: Returns the rules version in force.
 
     Attributes:
         network: None until `start` is called.
@@ -39,6 +40,7 @@ class ReplicaTransport:
         monitor: PeerMonitor,
         *,
         list_peers: Callable[[], list[Peer]],
+        get_rules: Callable[[], int],
     ) -> None:
         self.network: PeerNetwork | None = None
         self.peers_on_successor: set[bytes] = set()
@@ -46,6 +48,7 @@ class ReplicaTransport:
         self._driver = driver
         self._monitor = monitor
         self._list_peers = list_peers
+        self._get_rules = get_rules
         self._log_limiter = LogRateLimiter()
         self._last_encoded: tuple[object, bytes] = (None, b"")
         self._messages_unsent = 0
@@ -79,14 +82,22 @@ class ReplicaTransport:
         if isinstance(message, Append):
             bulk = self._appends.is_in_transit(peer, term=message.term)
             message = self._appends.deduplicate(peer, message)
-        if self._last_encoded[0] is not message:
-            self._last_encoded = (message, encode(message))
         kind, can_wait = coalescing_key(message), self._replica.can_delay(effect)
-        payload = self._last_encoded[1]
-        if not self.network.queue(peer, payload, kind, deferred=can_wait, bulk=bulk):
+        payload = self._encode(peer, message)
+        if not payload or not self.network.queue(peer, payload, kind, deferred=can_wait, bulk=bulk):
             self._messages_unsent += 1
         elif isinstance(message, Append) and (bulk or self.network.is_bulk(payload)):
             self._appends.on_sent_in_bulk(peer, message)
+
+    def _encode(self, peer: bytes, message: object) -> bytes | None:
+        """Encode a message, or log why the rules in force do not allow it and return None."""
+        if self._last_encoded[0] is not message:
+            try:
+                self._last_encoded = (message, encode_for_peer(message, self._get_rules()))
+            except RulesNotInForce as error:
+                self._log(peer, log.error, "peer message not sent", error=str(error))
+                return None
+        return self._last_encoded[1]
 
     def flush(self) -> None:
         """Write the queued messages to their connections."""
@@ -101,7 +112,8 @@ class ReplicaTransport:
         if report != self._health:
             self._health, self._uninformed_peers = report, set(network.connected)
         for peer in list(self._uninformed_peers):
-            if not network.is_connected(peer) or network.send(peer, encode(report)):
+            payload = self._encode(peer, report)
+            if not payload or not network.is_connected(peer) or network.send(peer, payload):
                 self._uninformed_peers.remove(peer)
 
     def update_peers(self) -> None:
@@ -128,14 +140,14 @@ class ReplicaTransport:
             self._appends.on_response(sender, message)
         self._driver.feed(partial(self._replica.receive, sender, message))
 
-    def on_connected(self, peer: bytes, version: int) -> None:
-        """Tell the replica that a peer has connected with the given protocol version."""
+    def on_connected(self, peer: bytes) -> None:
+        """Tell the replica that a peer has connected."""
         self.peers_on_successor.discard(peer)  # the handshake shows that it runs this ledger
-        self._log(peer, log.info, "peer connected", version=version)
+        self._log(peer, log.info, "peer connected")
         self._monitor.on_connected(peer)
         self._appends.on_connected(peer)
         self._uninformed_peers.add(peer)
-        self._driver.feed(partial(self._replica.on_connected, peer, version))
+        self._driver.feed(partial(self._replica.on_connected, peer))
 
     def on_problem(self, code: str, detail: str, peer: bytes) -> None:
         """Log a failed handshake or a protocol violation."""

@@ -35,7 +35,7 @@ from contracts.usage_index_proofs import (
     read_access,
 )
 from contracts.vocabularies import is_consent
-from ledger.codec import encode
+from ledger.codec import encode, encode_for_peer
 from ledger.errors import LedgerError
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
@@ -893,7 +893,9 @@ async def _fetch_consumer_details(
     """Request details of exchanges from a consumer. Returns those that any of its nodes knows."""
     if find_id_token_refusal(department.node.view(), consumer) is not None:
         return {}
-    body = encode(AccessDetailsRequest(department.name, id_token, tuple(exchange_ids)))
+    body = encode_for_peer(
+        AccessDetailsRequest(department.name, id_token, tuple(exchange_ids)), department.node.rules
+    )
     details: dict[bytes, AccessDetails] = {}
     with suppress(RpcError):  # the entries then lack the consumer's details
         for response in await call_department(department.node, consumer, DETAILS_METHOD, body):

@@ -4,14 +4,12 @@ from typing import TypeVar
 
 import msgspec
 
-from consensus.messages import PROTOCOL_VERSION
 from ledger.genesis import GenesisFile
 from node.errors import ConfigInvalid
 from node.replication.credentials.identity import Identity
 from node.replication.peers import DialFailure, PeerLimits, PeerUnavailable, RpcError
 from node.replication.peers.dialer import Dialer, Resolver, explain_dial_error
-from node.replication.peers.frames import Hello
-from node.replication.peers.handshake import SOFTWARE
+from node.replication.peers.frames import PROTOCOL_VERSION, Hello
 from node.replication.peers.single_request import call_address
 
 RESPONSE_TIMEOUT_S = 5.0
@@ -36,7 +34,7 @@ class PeerProbe:
     def __init__(self, identity: Identity, genesis: GenesisFile) -> None:
         self.genesis = genesis
         self._tls_seed = identity.tls_seed
-        self._hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, identity.node_id, "rpc", SOFTWARE)
+        self._hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, identity.node_id, "rpc")
         self._resolver = Resolver()
 
     async def request(

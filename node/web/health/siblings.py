@@ -39,7 +39,7 @@ _REMEDY = LocalizedText(
 )
 
 
-class FileCopy(NamedTuple):
+class FileCopy(msgspec.Struct, frozen=True):
     """One node's copy of a file. Its digest is None while it is being computed."""
 
     path: str

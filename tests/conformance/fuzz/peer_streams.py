@@ -65,7 +65,7 @@ def unframed(stream: bytes) -> bytes:
 def samples() -> Iterator[bytes]:
     """Yield valid streams as the seed corpus."""
     entry = raft.LogEntry(1, 1, b"data", ZERO, bytes(64))
-    yield encode_format_frame(FrameType.HELLO, frames.Hello(1, ZERO, ZERO, "rpc", "x"))
+    yield encode_format_frame(FrameType.HELLO, frames.Hello(1, ZERO, ZERO, "rpc"))
     yield encode_frame(FrameType.PING) * 2
     yield encode_format_frame(FrameType.MESSAGE, raft.Append(1, 0, 0, (entry,), 0))
     yield encode_format_frame(FrameType.MESSAGE, Forward((b"record",)))

@@ -130,7 +130,7 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         encode(raft.Append(1, 0, 0, (raft.LogEntry(1, 1, b"d", ZERO, bytes(64)),), 0)),
     ),
     "signed checkpoint": (SIGNED_CHECKPOINT.decode, b""),
-    "hello": (frames.HELLO.decode, encode(frames.Hello(1, ZERO, ZERO, "rpc", "x"))),
+    "hello": (frames.HELLO.decode, encode(frames.Hello(1, ZERO, ZERO, "rpc"))),
     "goodbye": (frames.GOODBYE.decode, encode(frames.Goodbye("a", "b"))),
     "request": (frames.REQUEST.decode, encode(frames.Request(1, "m", b""))),
     "chunk": (frames.CHUNK.decode, encode(frames.Chunk(1, b""))),

@@ -140,21 +140,11 @@ def test_node_catches_up_past_compacted_log_and_is_replaced_after_disk_loss(
     stop_and_verify(cluster)
 
 
-def test_mixed_protocol_versions_agree_and_stopping_leader_transfers_leadership(
-    cluster: Cluster,
-) -> None:
-    old = cluster["tourism"]
-    configure(old, "rpc", "protocol_version = 1")
+def test_stopping_leader_transfers_leadership(cluster: Cluster) -> None:
     cluster.start()
     for index, name in enumerate(TITLES):
         write(cluster[name], range(10 * index, 10 * index + 4))
-    wait_for(lambda: has_converged(cluster), "both versions to agree")
-    old.stop()
-    path = old.folder / "node.toml"
-    path.write_text(path.read_text().replace("protocol_version = 1\n", ""))
-    old.start()
-    cluster.wait_ready(old)
-    write(old, range(60, 62))
+    wait_for(lambda: has_converged(cluster), "the nodes to agree")
 
     leader = cluster.leader()
     others = [each for each in cluster.departments.values() if each is not leader]

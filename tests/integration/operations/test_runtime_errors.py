@@ -55,7 +55,7 @@ def test_peer_cannot_flood_log(tmp_path: Path) -> None:
         async with single_node(tmp_path) as department:
             for _ in range(1_000):
                 department.node._transport.on_message(b"a" * 32, b"no message")
-                department.node._transport.on_connected(b"a" * 32, 1)
+                department.node._transport.on_connected(b"a" * 32)
             department.node._transport.on_message(b"b" * 32, b"no message")
 
     with capture_logs() as lines:

@@ -36,8 +36,6 @@ DESCRIPTIONS = {
     "write-landed": "a write in flight during a crash is durable",
     "write-torn": "a write in flight during a crash is torn",
     "watermark-lag": "the watermark lags behind the store after a crash",
-    "mixed-version": "runs in which half of the nodes are of an older version",
-    "other-version": "a node restarts with another version",
     "log-compacted": "nodes that have compacted their log",
     "block-sync": "responses with certified blocks",
     "fallback-sync": "blocks fetched from a random node because no voter responds",
@@ -84,7 +82,7 @@ DESCRIPTIONS = {
     "hostile-split": "it sends different messages to different peers",
     "hostile-replay": "it replays a real message",
     "hostile-flood": "it floods a peer with one message type",
-    "hostile-connect": "it reconnects with a random protocol version",
+    "hostile-connect": "it reconnects at a random time",
     "hostile-altered": "it mutates a real outgoing message",
     "honest-diverged": "a hostile leader made honest nodes diverge",
 }

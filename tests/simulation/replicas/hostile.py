@@ -167,11 +167,10 @@ class HostileMember:
         self._forger.drift = 0
 
     def _connect(self, victims: list[bytes]) -> None:
-        """Reconnect with any protocol version that the victim supports."""
+        """Reconnect to a victim."""
         victim = self._choose_victim(victims)
         process = self._world.processes[victim]
-        version = 1 + self._world.rng.below(process.version)
-        self._world.apply_input(victim, process.replica.on_connected, self.node, version)
+        self._world.apply_input(victim, process.replica.on_connected, self.node)
 
     def _send_forged(self, victim: bytes, kind: type[msgspec.Struct]) -> None:
         """Forge and send a message. Half of them carry valid signatures."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from consensus.messages import AppendReply, HeartbeatReply
 from ledger.codec import encode
-from node.replication.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_supported
+from node.replication.replica.messages import PEER_MESSAGE, CertifiedBlocks
 from simulation.replicas.processes import Process
 
 if TYPE_CHECKING:
@@ -44,10 +44,9 @@ class Network:
             return
         if other[:32] not in first.peers or one[:32] not in second.peers:
             return
-        version = min(first.version, second.version)
-        self._world.apply_input(one, first.replica.on_connected, other[:32], version)
+        self._world.apply_input(one, first.replica.on_connected, other[:32])
         if processes.get(one) is first and processes.get(other) is second:
-            self._world.apply_input(other, second.replica.on_connected, one[:32], version)
+            self._world.apply_input(other, second.replica.on_connected, one[:32])
 
     def members_changed(self, address: bytes, process: Process) -> None:
         """Update a process's peers and connect it to the new ones."""
@@ -58,10 +57,7 @@ class Network:
                 self._world.schedule(5, self.connect, address, other)
 
     def fetch(self, address: bytes, process: Process) -> None:
-        """Request blocks from a random node if no voter responds (`sync.block_fetcher`).
-
-        Older protocol versions neither send nor serve such requests.
-        """
+        """Request blocks from a random node if no voter responds (`sync.block_fetcher`)."""
         world = self._world
         request = process.replica.fallback_blocks_request()
         if request is None:
@@ -77,8 +73,6 @@ class Network:
             or cut
             or address not in server.peers
         ):
-            return
-        if not is_supported(request, min(process.version, server.version)):
             return
         response = server.replica.blocks_for(address, request)
         if response is not None and world.adversary is not None and other in world.byzantine:

@@ -53,7 +53,6 @@ class Options:
         small: Whether windows and queue limits are small.
         wire: Whether messages are encoded and decoded on each hop.
         real_keys: Whether signatures are Ed25519 instead of fake.
-        mixed: Whether some nodes run an older version, as in a rolling upgrade.
         log_entries_retained: Certified entries kept in the log. Nodes further behind use block
             sync.
         membership_share: Share of injected events that change the membership
@@ -92,7 +91,6 @@ class Options:
     small: bool = False
     wire: bool = False
     real_keys: bool = False
-    mixed: bool = False
     log_entries_retained: int = 1_000
     membership_share: float = 0.0
     rotation_share: float = 0.0
@@ -147,12 +145,12 @@ class Options:
             small=rng.chance(0.3),
             wire=rng.chance(0.1),
             real_keys=rng.chance(0.02),
-            mixed=rng.chance(0.1),
-            log_entries_retained=rng.choice((1_000, 1_000, 0, 5, 30)),
-            membership_share=rng.choice((0.0, 0.0, 0.0, 0.3)),
-            rotation_share=rng.choice((0.0, 0.0, 0.0, 0.2)),
-            batching_ms=rng.choice((-1, -1, 0, 2, 10)),
         )
+        rng.chance(0.1)  # unused, but the stored seeds and traces depend on the order of draws
+        options.log_entries_retained = rng.choice((1_000, 1_000, 0, 5, 30))
+        options.membership_share = rng.choice((0.0, 0.0, 0.0, 0.3))
+        options.rotation_share = rng.choice((0.0, 0.0, 0.0, 0.2))
+        options.batching_ms = rng.choice((-1, -1, 0, 2, 10))
         options.kinds = (
             _random_subset(rng, NETWORK) + _random_subset(rng, PROCESS) + _random_subset(rng, DISK)
         )
@@ -177,7 +175,7 @@ class Options:
         options.long_delay = rng.choice((0.0, 0.01))
         options.fault_gap_ms = rng.choice((3, 1, 6)) * options.timeout_ms
         options.client_gap_ms = max(1, options.timeout_ms // rng.choice((4, 16)))
-        options.mixed = options.real_keys = False
+        options.real_keys = False
         options.membership_share = rng.choice((0.0, 0.6))
         options.rotation_share /= 4
         return options
@@ -192,7 +190,6 @@ class Options:
         options = cls.draw(rng, profile=profile)
         options.voters = rng.choice((4, 4, 5, 3)) if votes else rng.choice((3, 5, 4))
         options.nodes = options.voters + (0 if votes else rng.choice((1, 2)))
-        options.mixed = False
         options.rotation_share = 0.0
         return options
 
@@ -281,11 +278,10 @@ def _changing_keys(options: Options, rng: RandomSource) -> None:
     options.heal_share = 0.8
 
 
-def _rolling_upgrade(options: Options, rng: RandomSource) -> None:
-    """Partition and reconnect nodes of two versions."""
+def _many_partitions(options: Options, rng: RandomSource) -> None:
+    """Partition and reconnect the nodes often."""
     _small_cluster(options, rng)
     options.nodes = options.voters = rng.choice((5, 3, 7))
-    options.mixed = True
     options.read_share = 0.0
     options.kinds = ("isolation", "partition", "deaf", "mute", "filter", "crash")
     options.fault_gap_ms = options.timeout_ms
@@ -383,7 +379,7 @@ PROFILES: tuple[Callable[[Options, RandomSource], None], ...] = (
     _long_divergence,
     _changing_members,
     _changing_keys,
-    _rolling_upgrade,
+    _many_partitions,
     _power_failures,
     _failing_disks,
     _lagging_nodes,

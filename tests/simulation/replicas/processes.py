@@ -5,7 +5,6 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from consensus import Settings
-from consensus.messages import PROTOCOL_VERSION, PROTOCOL_VERSIONS
 from consensus.types import Tick
 from node.replication.replica.replica import Replica, ports
 from node.replication.replica.rollback_guard import ReplicaStatus
@@ -24,7 +23,6 @@ class Process:
 
     Attributes:
         incarnation: Increases with each restart, so that events for an earlier process are ignored.
-        version: The newest protocol version that it supports.
         effects_until_crash: Countdown to an injected crash, or None.
         writing: The batch being written.
         last_heard_tick: The tick of the last message from each peer.
@@ -39,7 +37,6 @@ class Process:
 
     replica: Replica
     incarnation: int
-    version: int = PROTOCOL_VERSION
     effects_until_crash: int | None = None
     writing: ports.Batch | None = None
     writing_since_ms: int = 0
@@ -67,7 +64,6 @@ def open_process(world: "World", address: bytes, disk: Disk) -> Process:
     def on_sign(purpose: str, statement: bytes) -> None:
         world.invariants.on_sign(address, purpose, statement)
 
-    is_old = node in world.old_version_nodes
     replica = Replica(
         genesis=world.consortium.genesis_file,
         node_id=node,
@@ -88,12 +84,7 @@ def open_process(world: "World", address: bytes, disk: Disk) -> Process:
         ),
         key_disabled=world.key_disabled_status(address, disk),
     )
-    return Process(
-        replica,
-        world.incarnations[address],
-        version=PROTOCOL_VERSIONS[0] if is_old else PROTOCOL_VERSION,
-        peers=frozenset(replica.members),
-    )
+    return Process(replica, world.incarnations[address], peers=frozenset(replica.members))
 
 
 NONCE_FILTER_BYTES = 256

@@ -324,7 +324,6 @@ def stability_phase(world: World, healed: list[bytes]) -> None:
     running = (process.replica.raft.term for process in world.processes.values())
     stable = (
         is_leader(world, leader)
-        and not world.old_version_nodes
         and max(world.invariants.highest_term, *durable, *running) <= term
         and world.voter_tracker.is_settled
         and not world.clock_jumped
@@ -415,18 +414,6 @@ def restore_nodes(world: World, nodes: list[bytes]) -> None:
                 world.resume(node, process.incarnation)
 
 
-def finish_upgrade(world: World) -> None:
-    """Complete a rolling upgrade: always if older nodes could not catch up, else at random."""
-    is_required = (
-        world.options.membership_share or world.settings.log_entries_retained < NO_COMPACTION
-    )
-    if is_required or world.rng.below(2):
-        for node in sorted(world.old_version_nodes):
-            if node in world.processes:
-                world.crash(node)
-        world.old_version_nodes.clear()
-
-
 def heal_majority(world: World) -> list[bytes]:
     """End all faults for a quorum of the voters, isolate the rest, and return the healed nodes."""
     rng, options = world.rng, world.options
@@ -438,7 +425,6 @@ def heal_majority(world: World) -> list[bytes]:
         rest = [node for node in healed if node != excluded]
         if world.voter_tracker.is_quorum_everywhere(rest):
             healed = rest
-    finish_upgrade(world)
     options.loss = options.duplication = options.long_delay = options.late_copy = 0.0
     options.crash_at_write = options.watermark_lag = 0.0
     options.delay_ms = options.disk_ms = options.verify_ms = (0, 3)

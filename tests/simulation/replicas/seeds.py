@@ -34,8 +34,6 @@ EVENTS = (
     "write-landed",
     "write-torn",
     "watermark-lag",
-    "mixed-version",
-    "other-version",
     "log-compacted",
     "block-sync",
     "fallback-sync",
@@ -43,7 +41,7 @@ EVENTS = (
     "idle-tick",
     "busy",
 )
-"""Counters of message, write, input, log and version events (`world`, `network`)."""
+"""Counters of message, write, input and log events (`world`, `network`)."""
 
 RUN_PROPERTIES = tuple(Options().run_properties)
 """Properties that are counted once per run."""

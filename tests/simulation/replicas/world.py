@@ -131,7 +131,6 @@ class World:
             below=rng.below,
             real=options.real_keys,
         )
-        self.old_version_nodes: set[bytes] = set()
         self.rules_versions = rules_versions or {}
         self.hostile = hostile
         has_byzantine_voter = byzantine > 0 or hostile in self.voters
@@ -153,9 +152,6 @@ class World:
         )
         for kind, applies in options.run_properties.items():
             self.counts[kind] += applies
-        if options.mixed and options.nodes > 1:
-            self.count("mixed-version", step=False)
-            self.old_version_nodes.update(self.nodes[1::2])
         for node in self.nodes:
             self.start(node)
 
@@ -290,9 +286,6 @@ class World:
         """Restart the process unless it is running or permanently dead."""
         if address in self.processes or address in self.dead:
             return
-        if self.options.mixed and not self.faults_stopped and self.rng.chance(0.2):
-            self.old_version_nodes ^= {address[:32]}
-            self.count("other-version", step=False)
         self.start(address)
 
     def _terminate(self, address: bytes, error: Exception) -> None:

@@ -254,18 +254,6 @@ def test_commit_index_is_written_without_delaying_messages() -> None:
     assert unwritten == PendingWrite(now, None, (), 1)
 
 
-def test_peer_versions_are_recorded_and_default_to_newest() -> None:
-    outbox = Outbox(Log(MemoryStorage(), commit=0, cached_bytes_max=1), HardState())
-    now = m.TimeoutNow(1, b"")
-    assert outbox.supports(B, m.TimeoutNow)
-    outbox.set_version(B, 1)
-    assert not outbox.supports(B, m.TimeoutNow) and outbox.supports(B, m.Append)
-    outbox.send(B, now)
-    outbox.send(C, now)
-    outbox.send_durably(B, now, HardState())
-    assert outbox.take() == (OutgoingMessage(C, now),)
-
-
 # Output to the driver.
 
 

@@ -352,13 +352,11 @@ def test_r31_old_quorum_no_longer_commits() -> None:
     assert node.raft.commit_index == 3
 
 
-def removed_leader(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
+def removed_leader() -> tuple[Node, list]:
     """Return a leader that has just applied its own removal, and the messages that it sent."""
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
     node.become_leader()
-    for peer, version in (versions or {}).items():
-        node.raft.peer_version(peer, version)
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.propose(b"leave", changes_configuration=True)
@@ -381,16 +379,6 @@ def test_r31_timeout_now_is_resent_to_best_voter_until_leader_gives_up() -> None
     assert node.raft.role is Role.LEADER
     node.ticks(1)
     assert (node.raft.role, node.raft.leader, node.raft.transferee) == (Role.FOLLOWER, None, None)
-
-
-def test_r31_successor_must_support_leadership_transfer() -> None:
-    node, sent = removed_leader(versions={B: 1})
-    assert (node.raft.transferee, messages_of(m.TimeoutNow, sent, B)) == (C, [])
-    node, sent = removed_leader(versions={B: 1, C: 1})
-    assert node.raft.transferee == D
-    node, sent = removed_leader(versions={B: 1, C: 1, D: 1})
-    assert (node.raft.role, messages_of(m.TimeoutNow, sent)) == (Role.FOLLOWER, [])
-    assert messages_of(m.Append, sent, B)[-1].commit == 2
 
 
 def test_r31_responsive_voter_is_preferred_as_successor() -> None:

@@ -223,16 +223,6 @@ def test_ack_before_log_start_from_replicating_peer_has_no_effect() -> None:
     assert (progress.flow, progress.match) == (ProgressState.REPLICATE, 10)
 
 
-def test_peer_of_old_version_gets_heartbeats_but_no_offer() -> None:
-    node = compacted_leader()
-    node.raft.peer_version(B, 1)
-    leader_with_lagging_peer(node)
-    node.ticks(5)
-    node.receive(C, m.HeartbeatReply(2, 0))
-    sent = node.ticks(6)
-    assert (len(messages_of(m.Heartbeat, sent, B)), messages_of(m.SnapshotOffer, sent)) == (6, [])
-
-
 def test_follower_requests_missing_snapshot_from_driver() -> None:
     node = Node(B, log=TEN[:3], term=1)
     offer = m.SnapshotOffer(2, 8, 1, TEN[7].hash)
@@ -346,17 +336,6 @@ def test_r33_snapshot_may_install_any_configuration_even_on_leader() -> None:
     assert node.raft.progress(D) is not None and node.raft.progress(C) is None
     assert node.raft.install(entry_point(TEN, 9), Configuration((B, C, D)))
     assert node.raft.transferee == B
-
-
-def test_r33_leader_removed_by_snapshot_steps_down_if_it_has_no_successor() -> None:
-    node = Node(A, log=TEN, term=1, commit=4)
-    node.executes = False
-    node.become_leader()
-    for peer in (B, C):
-        node.raft.peer_version(peer, 1)
-        node.acknowledge(peer, 11)
-    assert node.raft.install(entry_point(TEN, 8), Configuration((B, C)))
-    assert node.raft.role is Role.FOLLOWER
 
 
 def test_r34_snapshot_excludes_unapplied_configuration_change() -> None:

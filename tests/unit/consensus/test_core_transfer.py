@@ -170,14 +170,6 @@ def test_r13_only_leader_transfers_and_only_one_at_a_time() -> None:
     assert Node(B).raft.transfer(A) == TransferRefused("not-leader")
 
 
-def test_transfer_to_version_without_support_is_refused() -> None:
-    node = leader_of_three()
-    node.raft.peer_version(B, 1)
-    assert node.raft.transfer(B) == TransferRefused("too-old")
-    node.raft.peer_version(B, 2)
-    assert node.raft.transfer(B) is None
-
-
 # The target.
 
 
@@ -319,29 +311,3 @@ def test_non_member_in_older_term_is_sent_only_current_term() -> None:
     for _ in range(3):
         (answer,) = node.receive(D, m.NewTerm(0))
         assert answer == (D, m.NewTerm(1, node.disk.hard.consents))
-
-
-# Versions.
-
-
-def test_peer_is_sent_only_messages_its_version_supports() -> None:
-    now, offer = m.TimeoutNow(1), m.SnapshotOffer(1, 1, 1, bytes(32))
-    assert (m.for_version(now, 1), m.for_version(now, 2)) == (None, now)
-    assert (m.for_version(offer, 1), m.for_version(offer, 2)) == (None, offer)
-    plain = m.Heartbeat(1, 2, 3)
-    assert m.for_version(plain, 1) == plain
-    assert (m.PROTOCOL_VERSIONS, m.PROTOCOL_VERSION) == ((1, 2), 2)
-    assert (m.min_version(m.TimeoutNow), m.min_version(m.Append)) == (2, 1)
-
-
-def test_mixed_version_cluster_transfers_between_supporting_nodes() -> None:
-    cluster = Cluster(FIVE)
-    for node in cluster.nodes.values():
-        for old in (C, D):
-            node.raft.peer_version(old, 1)
-    leader = cluster.elect(A)
-    assert leader.raft.transfer(B) is None
-    cluster.settle()
-    assert cluster[B].raft.role is Role.LEADER
-    assert [cluster[name].raft.vote for name in (C, D)] == [B, B]
-    assert [cluster[name].raft.leader for name in (C, D)] == [B, B]

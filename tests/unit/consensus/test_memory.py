@@ -2,10 +2,9 @@
 
 from hashlib import sha256
 
-from support.raft_cluster import A, make_append, make_log
+from support.raft_cluster import A, make_log
 
 from consensus import EntryVerdict, HardState, LogEntry, LogPosition, PendingWrite
-from consensus import messages as m
 from consensus.memory import MemoryStorage, UnsignedProposals
 from consensus.types import NO_HASH
 
@@ -47,29 +46,3 @@ def test_unsigned_proposals_accept_everything_and_chain_hashes() -> None:
     assert proposals.is_valid_term_consent(voter=A, term=1, signature=b"any") is True
     assert proposals.now_ms() == 0 and proposals.is_early(2**62) is False
     assert proposals.is_late(-(2**62)) is False
-
-
-def test_each_message_type_is_sent_only_to_versions_that_support_it() -> None:
-    first = (
-        m.PreVoteRequest(1, 2, 1, 3),
-        m.PreVoteReply(1, True),
-        m.VoteRequest(1, 2, 1, 3),
-        m.VoteReply(1, True),
-        make_append(make_log(1), term=1, previous=0),
-        m.AppendReply(1, 2, NO_HASH),
-        m.AppendRefused(1, 2, 1, 1, False),
-        m.Heartbeat(1, 2, 3),
-        m.HeartbeatReply(1, 3),
-        m.ReadRequest(1, 2),
-        m.ReadReply(1, 2, 3),
-        m.NewTerm(1),
-    )
-    second = (m.TimeoutNow(1), m.SnapshotOffer(1, 2, 1, NO_HASH))
-    for message in (*first, *second):
-        assert m.for_version(message, 2) is message
-        assert m.min_version(type(message)) == (1 if message in first else 2)
-    for message in first:
-        assert m.for_version(message, 1) is message
-    for message in second:
-        assert m.for_version(message, 1) is None
-    assert m.PROTOCOL_VERSIONS == (1, 2) and m.PROTOCOL_VERSION == 2

@@ -18,7 +18,7 @@ from cachetools import LRUCache
 from msgspec import msgpack
 
 from contracts.exchanges import Acknowledgement
-from ledger.codec import encode
+from ledger.codec import encode, encode_for_peer
 from node.gateway.exchange.batcher import (
     ACKNOWLEDGEMENT_DELAY_S,
     QUEUE_LENGTH_MAX,
@@ -48,7 +48,7 @@ STOP_TIMEOUT_S = 1.0
 RETRY_S = 1.0
 
 _JOB = b"acknowledgements"
-_SAVED = msgpack.Decoder(tuple[bytes, Acknowledgement])
+_SAVED = msgpack.Decoder(tuple[Acknowledgement, bytes])
 
 
 class _Pending(NamedTuple):
@@ -73,8 +73,8 @@ class Acknowledger:
         self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
         self._pending: dict[bytes, _Pending] = {}  # by exchange id; bounded by the batcher's queue
         self._tasks = TaskSet()
-        saved = progress.get(_JOB).unfinished
-        self._saved = [self._register(*_SAVED.decode(each)) for each in saved]
+        saved = map(_SAVED.decode, progress.get(_JOB).unfinished)
+        self._saved = [self._register(grant_id, item) for item, grant_id in saved]
 
     def acknowledge(self, grant_id: bytes, item: Acknowledgement) -> None:
         """Acknowledge a new exchange, which the caller has verified."""
@@ -113,7 +113,7 @@ class Acknowledger:
                 await self._tasks.join()
                 await self._batcher.stop()
         self._batcher.cancel()
-        left = tuple(msgpack.encode((each.grant_id, each.item)) for each in self._pending.values())
+        left = tuple(encode((each.item, each.grant_id)) for each in self._pending.values())
         await in_thread(self._progress.put, _JOB, Progress(unfinished=left))
 
     def _register(self, grant_id: bytes, item: Acknowledgement) -> _Pending:
@@ -122,7 +122,9 @@ class Acknowledger:
         return pending
 
     def _enqueue(self, pending: _Pending) -> None:
-        outcome = self._batcher.add(pending.grant_id, encode(pending.item))
+        outcome = self._batcher.add(
+            pending.grant_id, encode_for_peer(pending.item, self._node.rules)
+        )
         outcome.add_done_callback(partial(self._on_outcome, pending))
 
     def _on_outcome(self, pending: _Pending, future: asyncio.Future[Outcome]) -> None:

@@ -34,6 +34,7 @@ from contracts.grants import Grant, find_grant_refusal, find_retirement_refusal,
 from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.services import encode_call
+from ledger.codec import restrict_to_rules
 from ledger.quotas import FairQuota, select_eviction
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.admission import AdmissionController
@@ -626,7 +627,7 @@ class Consumer:
             created_ms=created_ms,
             nonce=nonce,
         )
-        return request, entry
+        return restrict_to_rules(request, self._node.rules), entry  # before any commitment to it
 
 
 def _to_refusal(error: BaseException) -> ExchangeRefused:

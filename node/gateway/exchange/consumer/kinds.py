@@ -11,7 +11,7 @@ from contracts.catalogue import Dataset, Query
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE, ExchangeRequest, Receipt
 from contracts.grants import Grant
 from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from ledger.tree import leaf_hash
 from node.config import LimitsSection
 from node.gateway.exchange.consumer.data_response import VerifiedContent
@@ -99,8 +99,9 @@ class ExchangeKind(ABC):
         """Return the request blinding of a new attempt."""
         return secrets.token_bytes(32)
 
-    def build_rpc(self, signed: bytes) -> tuple[str, bytes]:
+    def build_rpc(self, signed: bytes, rules: int) -> tuple[str, bytes]:
         """Return the method and the body of the RPC that carries the signed request."""
+        del rules
         return "exchange", signed
 
     async def abandon(self, close: Callable[[], Awaitable[None]]) -> None:
@@ -235,10 +236,10 @@ class Call(ExchangeKind):
         """Return True if the operation allows it."""
         return self._operation.may_resend
 
-    def build_rpc(self, signed: bytes) -> tuple[str, bytes]:
+    def build_rpc(self, signed: bytes, rules: int) -> tuple[str, bytes]:
         """Add the request body, unless it is so large that the provider must fetch it."""
         inline = self.body if len(self.body) <= INLINE_BODY_BYTES_MAX else b""
-        return CALL_METHOD, encode(CallEnvelope(signed, inline, self.traceparent))
+        return CALL_METHOD, encode_for_peer(CallEnvelope(signed, inline, self.traceparent), rules)
 
     def get_encoded_head(self, result: SpooledResult) -> bytes:
         """Return the status and headers, without which the body cannot be proven."""

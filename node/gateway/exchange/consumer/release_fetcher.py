@@ -17,7 +17,7 @@ from common.error_codes import get_error_code
 from contracts.consortium import get_setting
 from contracts.exchanges import ROWS_MEDIA_TYPE, ExchangeRequest, SignedRequest
 from contracts.request_signatures import summarize_request
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from ledger.errors import Malformed
 from ledger.types import NodeId
 from node.gateway.exchange.consumer.balancer import Failover
@@ -211,11 +211,13 @@ class ReleaseFetcher:
 
     def sign(self, request: ExchangeRequest, *, timeout_ms: int = 0) -> bytes:
         """Sign the request with the time left until its deadline."""
-        encoded = encode(msgspec.structs.replace(request, timeout_ms=timeout_ms))
+        rules = self._node.rules
+        encoded = encode_for_peer(msgspec.structs.replace(request, timeout_ms=timeout_ms), rules)
         summary = summarize_request(self._node.first_ledger_id, request, encoded)
         statement = summary.statement(self._node.ledger_id)
         identity = self._author.identity
-        return encode(SignedRequest(encoded, identity.record_key, identity.sign_record(statement)))
+        signed = SignedRequest(encoded, identity.record_key, identity.sign_record(statement))
+        return encode_for_peer(signed, rules)
 
     @property
     def _network(self) -> PeerNetwork:
@@ -278,10 +280,11 @@ class ReleaseFetcher:
     def _call(self, attempt: Attempt, is_resumption: bool) -> AsyncGenerator[bytes, None]:
         kind, request, transfer = attempt.kind, attempt.request, attempt.transfer
         if is_resumption:
-            method, body = "resume", encode(Resume(request.exchange_id, transfer.result.count))
+            resume = Resume(request.exchange_id, transfer.result.count)
+            method, body = "resume", encode_for_peer(resume, self._node.rules)
         else:
             signed = self.sign(request, timeout_ms=attempt.deadline.get_provider_timeout_ms())
-            method, body = kind.build_rpc(signed)
+            method, body = kind.build_rpc(signed, self._node.rules)
         return self._network.call(
             attempt.node_id,
             self._get_method_name(attempt, method),

@@ -49,7 +49,7 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import parse_any_leaf
-from ledger.codec import encode
+from ledger.codec import encode, encode_for_peer
 from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, hash_key
@@ -382,7 +382,8 @@ class BulkImporter(ABC):
         """
         if not entries:
             return
-        items = tuple([encode(entry.item) for entry in entries])
+        rules = self._node.rules
+        items = tuple([encode_for_peer(entry.item, rules) for entry in entries])
         leaves = leaf_hashes(items)
         body = self._build_body(entries, leaves)
         if isinstance(body, Refusal):

@@ -9,7 +9,7 @@ from contracts.exchanges import (
     ExchangeRequest,
     request_commitment,
 )
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from ledger.quotas import FairQuota
 from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
 from node.gateway.exchange.provider.release_clock import ReleaseClock
@@ -91,7 +91,9 @@ class DenialRecorder:
         await self._tasks.sleep(delay_s)
         grant_id, denial = self._pending.pop(key)
         self._quota.release(denial.consumer)
-        outcome = await self._batcher.add(grant_id, encode(denial), requests=denial.count)
+        outcome = await self._batcher.add(
+            grant_id, encode_for_peer(denial, self._node.rules), requests=denial.count
+        )
         is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
         if is_transient and not self._tasks.is_stopping:
             self._add(grant_id, denial, RETRY_S)

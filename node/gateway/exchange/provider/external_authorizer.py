@@ -7,7 +7,7 @@ from common.error_codes import is_failure
 from contracts.external_exchanges import Report, external_exchange_id
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.gateway.exchange.external_receipts import ReceiptPreparer, resolve_access
@@ -106,7 +106,7 @@ class ExternalAuthorizer:
             raise
         submitted = self._batcher.add(
             grant_id,
-            encode(prepared.receipt),
+            encode_for_peer(prepared.receipt, self._node.rules),
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,

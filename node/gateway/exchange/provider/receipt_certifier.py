@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from contracts.consortium import get_record_key
 from contracts.request_signatures import RequestSignature, is_revoked_before
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.provider.exchange_table import ProviderExchange
 from node.gateway.exchange.provider.readiness import Readiness
@@ -124,7 +124,7 @@ class ReceiptCertifier:
         expiry_ms = self._clock.monotonic_ms() + 1_000 * TIMEOUT_S
         queued = self._batcher.add(
             prepared.request.grant_id,
-            encode(prepared.receipt),
+            encode_for_peer(prepared.receipt, prepared.rules),
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,

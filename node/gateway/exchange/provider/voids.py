@@ -1,7 +1,7 @@
 """Voids the receipts of releases that did not complete, including those cut off by a restart."""
 
 from contracts.exchanges import Void
-from ledger.codec import encode
+from ledger.codec import encode_for_peer
 from node.gateway.exchange.batcher import (
     ACKNOWLEDGEMENT_DELAY_S,
     TRANSIENT_REJECTIONS,
@@ -54,7 +54,7 @@ class VoidRecorder:
 
     async def _submit(self, grant_id: bytes, void: Void) -> None:
         while True:
-            outcome = await self._batcher.add(grant_id, encode(void))
+            outcome = await self._batcher.add(grant_id, encode_for_peer(void, self._node.rules))
             if isinstance(outcome, CertifiedItem):
                 self._journal.end(void.exchange_id)
             if not isinstance(outcome, ports.Rejected) or outcome.code not in TRANSIENT_REJECTIONS:

@@ -52,7 +52,7 @@ ELECTIONS = (
             "self._send(sender, m.NewTerm(self._term, self._consents))",
             "pass",
         ),
-        profile="rolling upgrade",
+        profile="many partitions",
     ),
     bug(
         "a voter elects a candidate with an older log",

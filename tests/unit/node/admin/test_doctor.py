@@ -15,7 +15,6 @@ from support import databases
 from support.cluster import Cluster, DemoFailed, build_command, run
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
-from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
 from node.admin.doctor import run_checks
 from node.admin.doctor.output import format_checks
@@ -23,6 +22,7 @@ from node.admin.doctor.running_node import _check_http
 from node.config import load_config
 from node.replication.credentials.identity import load_genesis, load_identity
 from node.replication.peers.frames import (
+    PROTOCOL_VERSION,
     REQUEST,
     Chunk,
     FrameType,
@@ -276,7 +276,7 @@ def run_doctor_with_fake_peer(node_dir: Path, department: str, response: bytes) 
     genesis = load_genesis(node_dir / "genesis.json")
     nodes = {each.department: each.nodes[0] for each in genesis.genesis.departments}
     health = load_identity(node_dir.parent / "health" / "keys")
-    hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, health.node_id, "rpc", "modified")
+    hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, health.node_id, "rpc")
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

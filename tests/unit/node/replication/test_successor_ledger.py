@@ -74,10 +74,12 @@ def test_genesis_is_verified_in_thread_only_if_known_departments_signed(
 
 def test_peer_that_migrated_to_this_ledger_is_not_queried_for_successor() -> None:
     async def scenario() -> None:
-        transport = ReplicaTransport(MagicMock(), MagicMock(), MagicMock(), list_peers=list)
+        transport = ReplicaTransport(
+            MagicMock(), MagicMock(), MagicMock(), list_peers=list, get_rules=lambda: 1
+        )
         transport.on_problem("ledger-superseded", "another one", b"peer")
         assert transport.peers_on_successor == {b"peer"}
-        transport.on_connected(b"peer", 2)
+        transport.on_connected(b"peer")
         assert not transport.peers_on_successor
 
     asyncio.run(scenario())

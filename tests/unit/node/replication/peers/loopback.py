@@ -21,9 +21,14 @@ from support.factories import signer
 from support.ports import free_ports
 from support.stream_server import stream_server
 
-from consensus.messages import PROTOCOL_VERSION
 from node.replication.peers import Peer, PeerLimits, PeerNetwork
-from node.replication.peers.frames import FrameType, Hello, encode_format_frame, read_frame
+from node.replication.peers.frames import (
+    PROTOCOL_VERSION,
+    FrameType,
+    Hello,
+    encode_format_frame,
+    read_frame,
+)
 from node.replication.peers.rpc import RpcHandler
 from node.replication.peers.tls import create_certificate, create_tls_context
 
@@ -98,7 +103,6 @@ class EventRecorder:
     def __init__(self) -> None:
         self.messages: list[tuple[bytes, bytes]] = []
         self.connected: list[bytes] = []
-        self.versions: dict[bytes, int] = {}
         self.problems: list[tuple[str, str]] = []
         self._changed = asyncio.Event()
 
@@ -106,9 +110,8 @@ class EventRecorder:
         self.messages.append((sender, payload))
         self._changed.set()
 
-    def on_connected(self, peer: bytes, version: int) -> None:
+    def on_connected(self, peer: bytes) -> None:
         self.connected.append(peer)
-        self.versions[peer] = version
         self._changed.set()
 
     def on_problem(self, code: str, detail: str, _: bytes) -> None:
@@ -152,7 +155,6 @@ def make_node(
     limits: PeerLimits = FAST_RECONNECT,
     dials: Sequence[str] | None = None,
     extra_peers: Sequence[Peer] = (),
-    version: int = PROTOCOL_VERSION,
 ) -> Node:
     """Create a node whose peers are all other names in `ports`, or only those in `dials`."""
     events = EventRecorder()
@@ -169,7 +171,6 @@ def make_node(
         on_problem=events.on_problem,
         handlers=handlers or {},
         limits=limits,
-        version=version,
     )
     return Node(name, ports[name], network, events)
 
@@ -201,9 +202,7 @@ def hello(
     ledger: bytes = LEDGER_ID,
 ) -> bytes:
     """Encode the HELLO frame with which a member opens a connection."""
-    return encode_format_frame(
-        FrameType.HELLO, Hello(version, ledger, node_id(name), purpose, "bare member")
-    )
+    return encode_format_frame(FrameType.HELLO, Hello(version, ledger, node_id(name), purpose))
 
 
 @asynccontextmanager

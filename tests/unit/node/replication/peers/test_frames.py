@@ -37,8 +37,8 @@ DECODERS = [
 ]
 
 PAYLOADS: list[tuple[Decoder, Format]] = [
-    (frames.HELLO, Hello(1, ZERO, ZERO, "messages", "concordat/0.1")),
-    (frames.HELLO, Hello(1, ZERO, ZERO, "rpc", "")),
+    (frames.HELLO, Hello(1, ZERO, ZERO, "messages", "[::1]:7400")),
+    (frames.HELLO, Hello(1, ZERO, ZERO, "rpc")),
     (frames.GOODBYE, frames.Goodbye("wrong-ledger", "another one")),
     (frames.REQUEST, frames.Request(7, "exchange", b"body")),
     (frames.CHUNK, frames.Chunk(7, bytes(100_000))),

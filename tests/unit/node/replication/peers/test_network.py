@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from consensus.messages import PROTOCOL_VERSION
 from node.errors import Unavailable
 from node.replication.peers import Peer
 from node.replication.peers.frames import FRAME_BYTES_MAX
@@ -155,21 +154,7 @@ async def test_send_to_unknown_peer_fails() -> None:
         assert not a.network.send(a.id, b"x")
 
 
-# Protocol versions and membership changes.
-
-
-@async_test
-async def test_peers_negotiate_lower_protocol_version() -> None:
-    ports = allocate_ports("a", "b", "c")
-    old = make_node("a", ports, version=1)
-    new = make_node("b", ports)
-    newer = make_node("c", ports, version=PROTOCOL_VERSION + 5)
-    async with running(old, new, newer):
-        await wait_connected(old, new, newer)
-        assert new.events.versions == {old.id: 1, newer.id: PROTOCOL_VERSION}
-        assert old.events.versions == {new.id: 1, newer.id: 1}
-        assert new.network.send(old.id, b"x")
-        await old.events.until(lambda: bool(old.events.messages))
+# Membership changes.
 
 
 def peer_of(name: str, ports: dict[str, int]) -> Peer:

@@ -7,12 +7,12 @@ from contextlib import suppress
 
 import pytest
 
-from consensus.messages import PROTOCOL_VERSION
 from node.replication.peers import Peer, PeerUnavailable, outbound
 from node.replication.peers.frames import (
     FRAME_BYTES_MAX,
     GOODBYE,
     HELLO,
+    PROTOCOL_VERSION,
     FrameType,
     Goodbye,
     PeerLimits,
@@ -88,14 +88,15 @@ async def test_valid_key_with_wrong_node_id_is_rejected() -> None:
         assert not a.network.connected and not b.network.connected
 
 
+@pytest.mark.parametrize("version", [PROTOCOL_VERSION, PROTOCOL_VERSION + 5])
 @async_test
-async def test_hello_is_answered_with_node_identity() -> None:
+async def test_hello_is_answered_with_node_identity_and_own_version(version: int) -> None:
     a, _ = make_nodes("a", "b")
     async with running(a), raw_client("b", a) as (reader, writer):
-        writer.write(hello("b"))
+        writer.write(hello("b", version=version))
         kind, payload = await read_frame(reader)
         answer = HELLO.decode(payload)
-        assert kind is FrameType.HELLO and answer.software.startswith("concordat/")
+        assert kind is FrameType.HELLO
         assert (answer.ledger_id, answer.node_id) == (LEDGER_ID, a.id)
         assert answer.version == PROTOCOL_VERSION
         assert answer.purpose == "messages"
