@@ -158,7 +158,7 @@ class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """
 
     later: ClassVar[tuple[int, ...]] = ()
-    later_values: ClassVar[Mapping[str, Mapping[str, int]]] = {}
+    later_values: ClassVar[Mapping[str, Mapping[Any, int]]] = {}
     since: ClassVar[int] = 1
 
 

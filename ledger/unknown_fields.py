@@ -2,8 +2,8 @@
 
 A later version can extend a format in five ways: with a field at the end of an array, a member of a
 JSON object, a value of an enumeration, a member of a tagged union, or a higher version number
-(`docs/reference/formats.md`, part 1). Data with an unknown field or member is *newer* if the rest is
-valid. An unknown value may change what the rest must look like, so such data is always newer.
+(`docs/reference/formats.md`, part 1). Data with an unknown field or member is *newer* if the rest
+is valid. An unknown value may change what the rest must look like, so such data is always newer.
 """
 
 from typing import Any

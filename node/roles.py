@@ -5,7 +5,7 @@ from typing import Literal, get_args
 Role = Literal["app", "steward", "delegate", "auditor", "dpo", "operator", "portal", "reporter"]
 
 
-ROLES: tuple[str, ...] = get_args(Role)
+ROLES: tuple[Role, ...] = get_args(Role)
 
 
 READER_ROLES = ("steward", "delegate", "auditor", "dpo", "operator")

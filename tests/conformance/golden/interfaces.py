@@ -120,8 +120,8 @@ def _may_gain(kind: str, fact: str, old: set[str], new: set[str], *, has_rules: 
     if choice is not None and not is_new_field and not is_new_choice:
         return False  # the field was no enumeration or union, so older software calls it invalid
     match kind:
-        case "sealed":
-            return False
+        case "sealed":  # a block header's version tells older verifiers to stop
+            return has_rules and is_new_choice and field.endswith(" version")
         case "envelope":
             return is_new_choice and variant.startswith("member ")
         case "ledger":

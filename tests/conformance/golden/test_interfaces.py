@@ -174,6 +174,14 @@ def test_file_gains_only_members_that_are_omitted_while_unused() -> None:
     assert ADVICE["file"] in compare("file", {"days": (int | None, None)})
 
 
+def test_sealed_format_gains_only_a_version_of_new_rules() -> None:
+    before = describe("sealed", {"version": (Literal[1], 1)}, rules=1)
+    raised = {"version": (Literal[1, 2], 1)}
+    declared = describe("sealed", raised, rules=2, later_values={"version": {2: 2}})
+    assert not list(find_breaking_changes(before, declared))
+    assert list(find_breaking_changes(before, describe("sealed", raised, rules=2)))
+
+
 def test_strict_local_struct_gains_no_field() -> None:
     assert ADVICE["local"] in compare("local", APPENDED, StrictLocal, later=(2,))
 

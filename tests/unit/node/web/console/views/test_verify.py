@@ -13,9 +13,8 @@ def test_every_error_code_has_message(project: Path) -> None:
         for name in ("verify.js", "access-log.js", "bundle.js")
     )
     source = "".join(each.read_text(encoding="utf-8") for each in scripts)
-    raised = (
-        r'(?:require\(.*, |new (?:InvalidProof|Newer|Unchecked|Unconfirmed)\()"([^"]+)"(?:, {.*})?\);$'
-    )
+    errors = "InvalidProof|Newer|Unchecked|Unconfirmed"
+    raised = rf'(?:require\(.*, |new (?:{errors})\()"([^"]+)"(?:, {{.*}})?\);$'
     assert set(re.findall(raised, source, re.MULTILINE)) == set(REASONS)
 
 
