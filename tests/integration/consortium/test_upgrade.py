@@ -1,7 +1,7 @@
 """Rolling upgrade under load, followed by the activation of a new rules version.
 
-The next version is a patched copy of this source with one more rules version, which adds a setting
-and a wire format field.
+The next version is a copy of this source with the changes of `support/trial_release.py`. One node
+is upgraded too late. `system/upgrade/` tests lookups, clients and backups with real installations.
 """
 
 from collections.abc import Iterator
@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support import trial_release
 from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.patched_versions import make_patched_version
@@ -32,15 +33,10 @@ TITLES = {
 @pytest.fixture(scope="module")
 def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Provide a command prefix that runs the next version."""
-    consortium, catalog = "contracts/consortium.py", "contracts/catalogue.py"
-    first = "\nSETTINGS: dict[str, SettingRule] = {\n"
-    last = " = RETENTION_DEFAULT_MS\n"  # ends the last field of `DatasetOffer`
-    return make_patched_version(
-        tmp_path_factory.mktemp("next-version"),
-        (consortium, "\nRULES_SUPPORTED = 1\n", "\nRULES_SUPPORTED = 2\n"),
-        (consortium, first, f'{first}    "later": SettingRule(7, 0, 9, "new", since=2),\n'),
-        (catalog, last, f'{last}    licence: str = ""\n    later = (2,)\n'),
-    )
+    directory = tmp_path_factory.mktemp("next-version")
+    launcher = make_patched_version(directory)
+    trial_release.change_node(directory)
+    return launcher
 
 
 @pytest.fixture
@@ -83,10 +79,11 @@ def test_rolling_upgrade_and_rules_change_under_load(
     pass_proposal(
         cluster, by=(*updated, late), action="change-setting", name="rules-notice-ms", value=0
     )
-    assert "later" not in settings(cluster["health"])
-    pass_proposal(cluster, by=(*updated, late), action="upgrade-rules", number=2)
-    wait_for(lambda: settings(cluster["health"])["rules"] == 2, "the new rules to be in force")
-    assert settings(cluster["health"])["later"] == 7
+    assert "review-days" not in settings(cluster["health"])
+    rules = trial_release.RULES
+    pass_proposal(cluster, by=(*updated, late), action="upgrade-rules", number=rules)
+    wait_for(lambda: settings(cluster["health"])["rules"] == rules, "the new rules to be in force")
+    assert settings(cluster["health"])["review-days"] == 365
     wait_for(
         lambda: "Install a newer version" in not_ready_reason(cluster[late]), "the old node to stop"
     )
@@ -135,4 +132,4 @@ def test_node_does_not_modify_newer_store(tmp_path: Path) -> None:
         cluster.close()
     assert contents(store) == before
     log = (housing.folder / "node.log").read_text(encoding="utf-8")
-    assert "a newer version of Concordat wrote this node's store" in log
+    assert "this node's store is from a newer version of Concordat" in log

@@ -1,0 +1,1 @@
+"""Upgrades a consortium from one real installation to another."""
