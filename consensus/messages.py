@@ -60,8 +60,8 @@ class PreVoteReply(Message, frozen=True, tag=2):
     """The response to a PreVoteRequest.
 
     Attributes:
-        consent: The voter's signature that term + 1 may begin (`ProposalHooks.sign_term`). Empty in
-            a rejection.
+        consent: The voter's signature that term + 1 may begin (`ProposalHooks.sign_term`). Unlike
+            other signatures, it has 0 to 64 bytes. It is empty in a rejection.
     """
 
     granted: bool

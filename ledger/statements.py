@@ -13,7 +13,8 @@ purpose or ledger is not valid for another:
 | `term`                | voter, proposal key          | the term that may begin                   |
 | `exchange-request`    | consumer, record key         | request summary                           |
 | `genesis`             | founder, record key          | none: the ledger id is the genesis hash   |
-| `enrolment`           | every key in the enrolment   | enrolment; a founder's ledger id is zero  |
+| `enrolment`           | every key in the enrolment   | the encoded enrolment; the ledger id is   |
+|                       |                              | the one in it, which is zero for founders |
 | `record-key`          | the new record key           | the key ‖ the department's short name     |
 | `key-recovery`        | the recovery key and the new | the key ‖ SHA-256(its holder's name)      |
 |                       | record key                   | ‖ `signed_ms`, 8 bytes ‖ the              |

@@ -323,7 +323,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
 
     Attributes:
         provider: The department that published the index.
-        until_ms: The end of the period that the index covers.
+        until_ms: The cutoff of that index.
         index: The `index/` key of that index.
         grant: The `grant/` key of the exchange's grant.
         receipt: The exchange's receipt.
