@@ -19,8 +19,10 @@ from common.i18n import Language
 from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.calendars import DAY_MS
+from contracts.consortium import RULES_SUPPORTED
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
 from contracts.text_formatting import format_count
+from ledger.errors import NewerFormatVersion
 from ledger.timestamps import format_end, format_time
 
 HOUR_MS = 3_600_000
@@ -34,6 +36,8 @@ def _parse_terms(details: dict[str, Any], version: dict[str, Any]) -> GrantReque
     try:
         return msgspec.convert(named, GrantRequest, from_attributes=True)
     except msgspec.ValidationError as error:
+        if details["rules_version"] > RULES_SUPPORTED:
+            raise NewerFormatVersion("grant", "terms") from None
         raise CommandError(f"invalid terms: {error}", "Correct the options.") from None
 
 
@@ -109,7 +113,10 @@ def print_changes(details: dict[str, Any], zone: tzinfo) -> None:
 
 def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
     """Print the output of `grant show`."""
-    print_summary(f"grant {details['grant_id']}", _summarize_grant(details, zone))
+    print_summary(
+        f"grant {details['grant_id']}",
+        _summarize_grant(details, zone) | _warn_of_unknown_terms(details),
+    )
     if details["pending"] is not None:
         print_changes(details, zone)
     if details["exchanges"]:
@@ -237,7 +244,14 @@ def summarize_version(
         CommandError: The restrictions have nothing in common with the terms.
     """
     pending = _get_pending_terms(details, restrictions)
-    return summarize_rows(_list_terms(details, zone, pending)) | _summarize_effect(details, pending)
+    terms = summarize_rows(_list_terms(details, zone, pending))
+    return terms | _summarize_effect(details, pending) | _warn_of_unknown_terms(details)
+
+
+def _warn_of_unknown_terms(details: dict[str, Any]) -> dict[str, list[str]]:
+    if details["rules_version"] <= RULES_SUPPORTED:
+        return {}
+    return {"not shown": ["This grant has terms that only a newer version of Concordat can show."]}
 
 
 def _summarize_effect(

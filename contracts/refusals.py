@@ -81,7 +81,8 @@ REFUSALS: dict[str, ErrorCode] = {
         "See docs/reference/format-fields.md for the kinds.",
     ),
     "malformed-body": Failure(
-        "The body is not a canonical encoding for this record kind.", _RESEND
+        "The body is not a canonical encoding for this record kind under the current rules.",
+        f"{_RESEND} If it needs later rules, wait until they are in force.",
     ),
     "quota-exceeded": Failure(
         "The department has exceeded its quota of records for this block.",

@@ -266,7 +266,11 @@ def required_rules_version(value: Any) -> int:
 def check_rules_version(value: Value, rules: int) -> Value:
     """Return `value` if this rules version allows it in a record. Raises Malformed otherwise."""
     if type(value) not in _STABLE_TYPES and required_rules_version(value) > rules:
-        raise Malformed(type(value).__name__, f"it needs rules {required_rules_version(value)}")
+        raise Malformed(
+            type(value).__name__,
+            f"it needs rules {required_rules_version(value)}, which are not in force. The members "
+            "adopt them with `concordat consortium propose upgrade-rules`",
+        )
     return value
 
 

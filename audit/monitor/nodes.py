@@ -48,6 +48,7 @@ class Observation:
     Attributes:
         state: `consistent` includes lagging nodes. `forked` means that the node conflicts with the
             mirror, either of which may be the honest one: a quorum signed each of them.
+        is_newer: Whether only a later version of this software can follow the node's ledger.
         certificate: The node's newest certificate, unverified.
         statements: The signatures and the path that show a conflict.
     """
@@ -55,6 +56,7 @@ class Observation:
     node: WatchedNode
     state: NodeState = "unavailable"
     error: str = ""
+    is_newer: bool = False
     certificate: Certificate | None = None
     statements: Statements | None = None
 

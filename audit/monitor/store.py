@@ -39,7 +39,7 @@ class MonitorFinding(msgspec.Struct, frozen=True):
     Attributes:
         id: 16 hexadecimal digits (`derive_id`).
         kind: A discrepancy code, `alert-TOPIC`, `policy-mismatch`, `clock-skew`, or for nodes
-            `fork`, `invalid-ledger` or `node-unavailable`.
+            `fork`, `invalid-ledger`, `newer-version` or `node-unavailable`.
         time_ms: Block time, or for a finding about nodes the monitor's own time.
         departments: Those who can explain it, if they are known.
         details: Ids and measurements, by name.

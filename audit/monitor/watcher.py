@@ -12,7 +12,7 @@ import msgspec
 from prometheus_client.core import GaugeMetricFamily
 
 from audit.mirror import Mirror, MirrorError, MirrorStatus, sync_mirror
-from audit.mirror.reader import confirm_mirror, read_mirror_genesis
+from audit.mirror.reader import SourceNewer, confirm_mirror, read_mirror_genesis
 from audit.monitor.checks import LedgerChecker
 from audit.monitor.nodes import (
     TIMEOUT_S,
@@ -27,6 +27,7 @@ from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged, read_status
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from common.proxy import describe_proxy_failure
 from ledger.anchors import Anchor
+from ledger.errors import NewerVersion
 from ledger.genesis import GenesisFile
 
 UNAVAILABLE_MS = 900_000
@@ -74,7 +75,10 @@ class Watcher:
         self._sync(observations, anchor)
         if not (self.path / STATUS_FILE).exists():
             errors = "; ".join(f"{each.node.url}: {each.error}" for each in observations)
-            raise MirrorError(f"no node supplied the ledger: {errors}", "Check URLs and tokens.")
+            message = f"no node supplied the ledger: {errors}"
+            if any(each.is_newer for each in observations):
+                raise SourceNewer(message, NewerVersion.remedy)
+            raise MirrorError(message, "Check URLs and tokens.")
         with Mirror.open(self.path) as mirror:
             confirm_mirror(self.path, mirror.status, anchor)
             for observation in observations:
@@ -104,7 +108,7 @@ class Watcher:
             except MirrorDamaged:
                 raise
             except MirrorError as error:
-                observation.error = str(error)
+                observation.error, observation.is_newer = str(error), isinstance(error, SourceNewer)
                 continue
             if result.findings:
                 observation.state, observation.error = "invalid", result.findings[0].code
@@ -120,6 +124,9 @@ class Watcher:
         if state == "invalid":
             kind, remedy = "invalid-ledger", "Run `concordat audit verify` on the node."
             summary = f"{url} serves blocks that do not validly extend the mirror"
+        elif observation.is_newer:
+            kind, remedy = NewerVersion.code, NewerVersion.remedy
+            summary = f"the monitor can no longer follow {url}"
         elif now_ms - since_ms >= self.unavailable_ms:
             kind, remedy = "node-unavailable", "Check the URL and the token, and ask the operator."
             summary = f"{url} could not be compared with the mirror"

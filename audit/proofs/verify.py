@@ -244,9 +244,12 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
             raise InvalidProof("tlog-proof", "its note has signatures that are not from nodes")
         voters = trust.verify_certificate(certificate)
         part = RecordPart(proof.extra, proof.index, b"".join(proof.path))
-        sentences, facts = _verify_and_describe_record(
-            certificate.checkpoint, part, trust.genesis.ledger_ids
-        )
+        with suppress(NewerVersion):  # reported only if the checkpoint is confirmed
+            verify_signed_inclusion(certificate.checkpoint, part, trust.genesis.ledger_ids)
+    anchor = trust.confirm(certificate.checkpoint)
+    sentences, facts = _verify_and_describe_record(
+        certificate.checkpoint, part, trust.genesis.ledger_ids
+    )
     return VerifiedProof(
         ledger_id=trust.genesis.ledger_id,
         fingerprint=trust.genesis.fingerprint,
@@ -257,7 +260,7 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
         kind="record",
         sentences=tuple(" ".join(sentence.split()) for sentence in sentences),
         facts=facts,
-        anchor=trust.confirm(certificate.checkpoint),
+        anchor=anchor,
     )
 
 

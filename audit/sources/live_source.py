@@ -244,7 +244,14 @@ def _status_error(status: int) -> SourceUnreadable:
             "this token may not read the whole ledger",
             "Ask the operator for an auditor token: `concordat-node token add`.",
         ),
-        404: ("there is no ledger at this URL", "Check that the URL is that of a node."),
+        404: (
+            "there is no ledger at this URL",
+            "Check that the URL is that of a node. Download a ledger export first.",
+        ),
+        503: (
+            "it is not ready",
+            "Check the node's `/readyz`, and try again. It may be catching up or need an upgrade.",
+        ),
     }
     reason, remedy = explanations.get(status, ("", "Check the node's `/readyz`, and try again."))
     message = f"the node responded with status {status}"

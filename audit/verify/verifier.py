@@ -50,16 +50,18 @@ from ledger.blocks import (
     BlockHeader,
     ConfigChange,
     parse_any_leaf,
+    parse_block_header,
 )
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, is_valid_cosignature
-from ledger.codec import encode
+from ledger.codec import encode, parse_known_fields
 from ledger.errors import LedgerError, Malformed, NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import unflushed_pages
 from ledger.store_keys import prefix_end
 from ledger.timestamps import format_time
-from ledger.types import Height
+from ledger.tree import leaf_hash
+from ledger.types import Height, LeafIndex
 
 FINDINGS_MAX = 1_000
 """Number of findings at which an audit stops."""
@@ -274,7 +276,8 @@ class Verifier:
         """Run all steps in order.
 
         Raises:
-            NewerVersion: The ledger has no finding up to a block that needs a later version.
+            NewerVersion: A block needs a later version, and there is no finding before it or in the
+                links and certificates after it.
         """
         try:
             with self._stopping_early():
@@ -305,8 +308,34 @@ class Verifier:
         except _Abort:
             pass
         except NewerVersion:
+            if "genesis" in self.result.steps and not self._is_incremental:
+                with suppress(_Abort):
+                    self._audit_newer_blocks()
+                    self._audit_certificates()
+                    self._audit_consistency()
             if not self.result.findings:
                 raise
+
+    def _audit_newer_blocks(self) -> None:
+        """Verify the links of the remaining blocks, which are the same in every version."""
+        self._level = "structure"
+        hashes: list[bytes] = []
+        first = store_keys.leaf_key(LeafIndex(self._tip.tree_size))
+        for _, leaf in self._source.scan(first, prefix_end(store_keys.LEAF)):
+            hashes.append(leaf_hash(leaf))
+            try:
+                header = parse_known_fields(parse_block_header, leaf)
+            except Malformed:  # a record
+                if len(hashes) > ENTRY_RECORDS_MAX:
+                    return
+                continue
+            records = len(hashes) - 1
+            self._audit_links(f"block {header.height}", self._tip.tree_size, header, records)
+            self._tip = tip_after(header, leaf, self._tip.tree().extend(hashes))
+            self._finish_block(header)
+            hashes = []
+            if self._tree_heads.is_full:
+                self._flush()
 
     def _add_finding(self, code: str, location: str, detail: str, *, step: str = "") -> None:
         finding = Finding(code, location, detail)
@@ -534,6 +563,10 @@ class Verifier:
         else:
             hashes = [leaf.leaf_hash for leaf in (*leaves, header_leaf)]
             self._tip = tip_after(header, header_leaf.data, self._tip.tree().extend(hashes))
+        self._finish_block(header)
+
+    def _finish_block(self, header: BlockHeader) -> None:
+        """Record what the certificates of the new tip will be verified against."""
         tip = self._tip
         tree_head = tip.tree_size.to_bytes(8, "big") + tip.tree().root()
         self._tree_heads.update({tip.height.to_bytes(8, "big"): tree_head})

@@ -37,9 +37,9 @@ from ledger.notes import COSIGNATURE_TYPE, parse_note, verifier_key
 def export(layout: str, directory: Path, mirror_path: Path, output: Output) -> None:
     """Export the mirror's ledger for transparency-log tools, or its tables as Parquet files.
 
-    Any web server can serve the tiles, and `audit sync`, `verify` and `compare` accept them. The
-    command prints the verifier keys of the nodes that signed `checkpoint`. Parquet files come with
-    `verified.json`, which says up to which block they reach.
+    Any web server can serve the tiles. `audit sync`, `verify` and `compare` accept a local copy.
+    The command prints the verifier keys of the nodes that signed `checkpoint`. Parquet files come
+    with `verified.json`, which says up to which block they reach.
 
     \b
     concordat audit export -o public

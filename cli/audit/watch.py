@@ -21,6 +21,7 @@ from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, error_console, output_options
 from cli.proof_files import GenesisOption, find_genesis
 from common.tokens import read_token
+from ledger.errors import NewerVersion
 
 
 @click.command("watch")
@@ -109,6 +110,9 @@ def _report_round(result: Round, output: Output) -> None:
     for line in _describe_nodes(result):
         error_console.print(line)
     print_findings(output, result.findings, result.status)
+    is_newer = any(each.is_newer for each in result.observations)
+    if is_newer and all(each.kind == NewerVersion.code for each in result.findings):
+        raise SystemExit(ExitCode.NEWER_VERSION)
     if result.findings:
         raise SystemExit(ExitCode.FINDING)
     if all(each.state == "unavailable" for each in result.observations):

@@ -1,7 +1,8 @@
-"""Adds an exchange's content to its evidence bundle (formats.md, part 15), and saves it."""
+"""Verifies an exchange's evidence bundle (formats.md, part 15), and saves it with the content."""
 
 import base64
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,10 @@ import httpx2
 from .commitments import encode_rows
 from .downloads import FILE_CHUNK_BYTES, Download
 from .encoding import read_file
+from .errors import InvalidProof, NewerVersion
 from .models import ExchangeResult, ExportResult
+from .proofs import check_proof, verify_bundle_receipt
+from .trust import Anchor, TrustRoot
 
 EMBEDDED_BYTES_MAX = 16 * 1024 * 1024
 """Larger content stays in a separate file."""
@@ -19,6 +23,29 @@ EMBEDDED_BYTES_MAX = 16 * 1024 * 1024
 def encode_document(document: Any) -> bytes:
     """Encode a proof file as canonical JSON."""
     return json.dumps(document, indent=1, ensure_ascii=False).encode() + b"\n"
+
+
+def check_bundle(
+    proof: bytes, exchange_id: str | None, trust: TrustRoot, trusted: Sequence[Anchor]
+) -> NewerVersion | None:
+    """Verify a node's bundle of an exchange, or of any write if `exchange_id` is None.
+
+    Returns:
+        None, or the error if only a newer client can verify more than the exchange's receipt.
+
+    Raises:
+        ConcordatError: As in `check_proof`.
+    """
+    newer = None
+    try:
+        found = check_proof(proof, trust, trusted).facts["exchange_id"]
+    except NewerVersion as error:
+        if exchange_id is None:
+            raise
+        found, newer = verify_bundle_receipt(json.loads(proof), trust)["exchange_id"].hex(), error
+    if exchange_id not in (None, found):
+        raise InvalidProof("it is not about the requested exchange")
+    return newer
 
 
 def write_bundle(

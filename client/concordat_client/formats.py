@@ -373,6 +373,7 @@ _ITEM: dict[str, Validator] = {
     "path": _PATH,
     "record": RECORD_PART,
 }
+ITEM_PART = members(**_ITEM)
 _SIGNED_ITEM = members(**_ITEM, key_state=STATE_PART)
 _REQUEST_SIGNATURE = members(
     created_ms=natural,
@@ -406,7 +407,7 @@ STATEMENTS: dict[str, dict[str, Validator]] = {
         "dataset": STATE_PART,
         "request_signature": optional(_REQUEST_SIGNATURE),
         "acknowledgement": optional(_SIGNED_ITEM),
-        "void": optional(members(**_ITEM)),
+        "void": optional(ITEM_PART),
         "outcome": optional(RECORD_PART),
         "openings": _OPENINGS,
     },

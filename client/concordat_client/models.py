@@ -193,6 +193,7 @@ class Grant(TypedDict):
     deferred_until_ms: int
     disclosed_from_ms: int
     coverage: str | None
+    rules_version: int
     status: str
     reason: str
     allows_exchange: bool

@@ -17,6 +17,7 @@ import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from . import formats
@@ -109,6 +110,18 @@ def _verify_envelope(content: Any, trust: TrustRoot, trusted: Sequence[Anchor]) 
     except RecursionError:
         raise InvalidProof("the file is nested too deeply") from None
     trust.confirm(checkpoint, trusted)
+
+
+def verify_bundle_receipt(bundle: Any, trust: TrustRoot) -> Any:
+    """Verify only the receipt of a bundle that `check_proof` calls newer, and return it.
+
+    As in a lookup, fields that a later version added are ignored. Raises `InvalidProof`.
+    """
+    header, checkpoint, _ = _verify_block(ignore_unknown(formats.ENVELOPE, bundle), trust)
+    part = ignore_unknown(formats.ITEM_PART, bundle["statement"].get("receipt"))
+    block = CertifiedBlock(trust, header, checkpoint)
+    block.verify_item(part, "exchange.receipts", partial(ignore_unknown, formats.RECEIPTS))
+    return ignore_unknown(unpack, part["item"], formats.RECEIPT)
 
 
 def _verify_proof(content: Any, trust: TrustRoot, trusted: Sequence[Anchor]) -> VerifiedProof:

@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 import httpx2
 
-from .bundles import encode_document, write_bundle
+from .bundles import check_bundle, encode_document, write_bundle
 from .checkpoint_store import CheckpointStore, needs_consistency_proof
 from .commitments import (
     verify_file_commitment,
@@ -35,7 +35,6 @@ from .errors import (
     ConsentRequired,
     InvalidProof,
     LedgerForked,
-    NewerVersion,
     NodeBehind,
     NodeUnreachable,
     Problem,
@@ -679,9 +678,10 @@ class Client:
                 proof = encode_document(bundle)
             case _:
                 raise ResponseMismatch("it is not an evidence bundle")
-        verified = self._check_fetched(proof)
-        if verified is not None and exchange_id not in (None, verified.facts["exchange_id"]):
-            raise InvalidProof("it is not about the requested exchange")
+        if self._trust is not None:
+            newer = self._verify(partial(check_bundle, proof, exchange_id))
+            if newer is not None:  # an error would lose content that no node keeps
+                warnings.warn(str(newer), RuntimeWarning, stacklevel=3)
         return bundle
 
     def get_voter_chain(self, tree_size: int = 0) -> bytes:
@@ -706,22 +706,12 @@ class Client:
     def _fetch_proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
         """Fetch a proof file. With a genesis file, verify that it proves the requested ID."""
         data = (self._retry_on_lag(partial(self._get, path, **parameters))).content
-        verified = self._check_fetched(data)
-        if verified is not None:
+        if self._trust is not None:
+            verified = self._verify(partial(check_proof, data))
             id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
             if verified.kind != kind or not verified.facts[id_field].startswith(id_prefix.lower()):
                 raise InvalidProof(f"it is not about the requested {kind}")
         return data
-
-    def _check_fetched(self, proof: bytes) -> VerifiedProof | None:
-        """Verify a proof that the caller will keep. Returns None if this client cannot."""
-        if self._trust is None:
-            return None
-        try:
-            return self._verify(partial(check_proof, proof))
-        except NewerVersion as error:  # an error would lose the evidence of a finished exchange
-            warnings.warn(str(error), RuntimeWarning, stacklevel=4)
-            return None
 
     def _is_consistent(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
         """Return whether the node proves that tree `new` extends `old`. Both are (size, root)."""

@@ -6,13 +6,16 @@ chooses who signs them. Copy a branch at any height to fork it.
 
 from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 from audit.verify.replay import Replay
 from common import leveldb
-from contracts.consortium import next_config_change, voters_after
+from contracts.consortium import RULES_SUPPORTED, NodeSupports, next_config_change, voters_after
 from contracts.governance import Ballot, Propose
-from contracts.membership import Action
+from contracts.membership import Action, UpgradeRules
+from contracts.state_machine import execute_entry
 from contracts.successor_ledger import build_successor_genesis
 from ledger import store_keys
 from ledger.blocks import BlockHeader, ConfigChange, Entry
@@ -227,6 +230,20 @@ class Branch:
         for path, page in self.replay.pages.items():
             self.values[store_keys.state_page_key(path)] = page
         self.values[store_keys.TIP_MARK] = self.replay.tip.to_bytes()
+
+
+def build_upgraded_ledger() -> Branch:
+    """Return a certified ledger whose last two blocks have rules that this version lacks."""
+    consortium = InMemoryConsortium(("health",), voter_count=1, settings=(("rules-notice-ms", 0),))
+    branch, later = Branch(consortium), RULES_SUPPORTED + 1
+    with patch("audit.verify.replay.execute_entry", partial(execute_entry, rules_supported=later)):
+        support = NodeSupports(branch.genesis.genesis.voters[0], later)
+        branch.block(consortium.record("health", "node.supports", support))
+        branch.decide(UpgradeRules(later))
+        branch.block()
+        branch.block()
+    branch.certify(consortium.departments)
+    return branch
 
 
 def write_store(branch: Branch, folder: Path) -> Path:

@@ -136,7 +136,7 @@ export const oneOf = (choices) => (value) => {
 };
 
 /** Like `fields`, but the result stays an array. */
-export const tuple = (names, inner) => (values) => {
+const checkedArray = (names, inner) => (values) => {
   fields(names, inner)(values);
   return values;
 };
@@ -168,7 +168,7 @@ const HEADER_FIELDS =
 const HEADER = versioned([1], fields(HEADER_FIELDS));
 /** Parses a header of any version. These fields mean the same in all. */
 const KNOWN_HEADER = (values) => fields(HEADER_FIELDS)(values.slice(0, HEADER_FIELDS.split(" ").length));
-export const RECORD_KINDS =
+const RECORD_KINDS =
   "consent.give consent.withdraw consortium.ballot consortium.propose consortium.withdraw " +
     "dataset.change dataset.publish dataset.withdraw document.publish emergency.confirm emergency.review " +
     "emergency.start exchange.acknowledgements exchange.denials exchange.receipts exchange.voids " +
@@ -179,7 +179,7 @@ export const RECORD_KINDS =
     "subjects.key subjects.recount write.outcome write.request";
 const RECORD = versioned([0], fields(
   "version ledger_id kind department actor key created_ms valid_until_ms nonce body attached",
-  { kind: oneOf(RECORD_KINDS), attached: tuple("form digest count size_bytes", { form: oneOf("items document") }) },
+  { kind: oneOf(RECORD_KINDS), attached: checkedArray("form digest count size_bytes", { form: oneOf("items document") }) },
 ));
 export const RECEIPT_MODE = oneOf("export lookup read search write");
 const RECEIPT_LINE = fields(
@@ -192,21 +192,21 @@ const RECEIPT = itemOf(
 );
 const EVENT = fields("height time_ms department actor");
 const COUNTS = fields("exchanges rows size_bytes");
-const ROW_FILTER = arrayOf(tuple("field operator values", { operator: oneOf("= < <= > >= in") }));
+const ROW_FILTER = arrayOf(checkedArray("field operator values", { operator: oneOf("= < <= > >= in") }));
 export const SHARING = oneOf("open conditional closed");
 export const REQUEST = fields(
   "provider dataset fields purpose description legal_basis legal_reference valid_from_ms " +
     "valid_until_ms limits onward disclosure deferred_until_ms modes row_filter applications",
   {
     limits: fields("exchanges_max rows_max size_bytes_max rate hours subjects_max", {
-      rate: tuple("exchanges window_ms"), hours: tuple("from_minute until_minute utc_offset"),
+      rate: checkedArray("exchanges window_ms"), hours: checkedArray("from_minute until_minute utc_offset"),
     }),
     disclosure: oneOf("open folded deferred"),
     modes: arrayOf(oneOf("call export lookup search")),
     row_filter: ROW_FILTER,
   },
 );
-const DECISIONS = arrayOf(tuple("reason event"));
+const DECISIONS = arrayOf(checkedArray("reason event"));
 const LIST_COUNT = (values) => fields("count hashes")(values).count;
 export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
@@ -216,16 +216,16 @@ export const GRANT = fields(
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
     status: oneOf("requested approved suspended refused revoked withdrawn"),
-    pending: tuple("version request sharing stage approved_by requested clock_from_ms allowed", {
+    pending: checkedArray("version request sharing stage approved_by requested clock_from_ms allowed", {
       request: REQUEST, sharing: SHARING, stage: oneOf("received in-review information-asked"), allowed: REQUEST,
     }),
-    emergency: tuple("situation confirmed review_due_ms review", {
-      review: tuple("verdict findings event", { verdict: oneOf("justified unjustified") }),
+    emergency: checkedArray("situation confirmed review_due_ms review", {
+      review: checkedArray("verdict findings event", { verdict: oneOf("justified unjustified") }),
     }),
     events: LIST_COUNT, receipts: LIST_COUNT, original_request: REQUEST,
-    deferral: tuple("until_ms reason event"), also_suspended: DECISIONS, holds: DECISIONS,
+    deferral: checkedArray("until_ms reason event"), also_suspended: DECISIONS, holds: DECISIONS,
     coverage: oneOf("full partial none"),
-    tag_epochs: arrayOf(tuple("period until_ms")),
+    tag_epochs: arrayOf(checkedArray("period until_ms")),
     expiry: fields("period epoch until_ms event"),
     earlier_terms: fields("fields row_filter description legal_reference", { row_filter: ROW_FILTER }),
   },

@@ -35,7 +35,7 @@ class LocalNode:
         Args:
             node_id: The node that the connection's TLS certificate belongs to.
         """
-        if hello.version < PROTOCOL_VERSION:
+        if hello.version < PROTOCOL_VERSION:  # a newer peer is answered with our version
             return Goodbye(
                 "wrong-version", f"protocol {hello.version} is older than {PROTOCOL_VERSION}"
             )

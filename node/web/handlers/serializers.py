@@ -22,6 +22,7 @@ from contracts.grants import (
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
+from ledger.codec import required_rules_version
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import get_grant_dataset, is_in_my_data
 from node.web.handlers.grant_warnings import list_terms_warnings
@@ -109,6 +110,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         disclosed_from_ms=grant.disclosed_from_ms,
         in_my_data=is_in_my_data(view, grant, time_ms=time_ms),
         coverage=grant.coverage,
+        rules_version=required_rules_version((grant.request, grant.latest_request)),
         subject_field=dataset.subject_field,
         local_fields=list_local_fields(dataset),
         nested_fields=list(dataset.nested_fields),

@@ -23,7 +23,7 @@ from audit.evidence.format import check_evidence
 from audit.proofs.verify import check_proof
 from cli.main import main as concordat
 from conformance.golden.service_scenario import check_services
-from conformance.independent.test_export import check_export
+from conformance.independent.export_verifier import check_export
 from conformance.vectors.proof_files import proof_to_json
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node

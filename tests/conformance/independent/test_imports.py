@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).resolve().parent
-VERIFIERS = ("test_export.py", "test_record_proof.py", "test_usage_proofs.py")
+VERIFIERS = ("export_verifier.py", "test_record_proof.py", "test_usage_proofs.py")
 ALLOWED = {"msgpack", "cryptography", "pytest"}
 PRODUCT = ("ledger", "contracts", "common", "audit", "consensus", "node", "cli")
 

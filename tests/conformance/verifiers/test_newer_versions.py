@@ -16,7 +16,7 @@ import msgpack
 import pytest
 from click.testing import CliRunner
 from concordat_client import formats, receipts
-from concordat_client.bundles import encode_document
+from concordat_client.bundles import check_bundle, encode_document
 from msgspec import inspect
 from msgspec.structs import replace
 from support.browser_verifier import verify_in_browser
@@ -27,7 +27,7 @@ from audit.proofs.verify import check_proof
 from cli.main import main as concordat
 from conformance.vectors.proof_files import golden_proofs
 from conformance.verifiers.forged_proofs import ForgedBlock
-from conformance.verifiers.test_byzantine_voters import (
+from conformance.verifiers.forged_values import (
     ACT,
     CITY,
     CONSORTIUM,
@@ -346,6 +346,16 @@ def test_audit_check_has_exit_code_for_newer(name: str, tmp_path: Path) -> None:
     assert check(newer) == (5, "newer")
     assert check(PROOFS[name].replace(b'/1"', b'/2"', 1)) == (5, "newer")
     assert check(change_each(newer, tamper("signature"))[0]) == (1, "invalid")
+
+
+def test_newer_bundle_is_saved_only_with_the_exchanges_receipt() -> None:
+    trust, bundle = concordat_client.TrustRoot(GENESIS), prove_bundle_with_grant(add_term)
+    exchange_id = check_proof(PROOFS["bundle.json"], CITY.genesis).facts["exchange_id"]
+    assert isinstance(check_bundle(bundle, exchange_id, trust, []), concordat_client.NewerVersion)
+    forged = change_each(DISGUISES["version"](bundle), tamper("item"))[0]
+    for proof, requested in ((bundle, "00" * 32), (forged, exchange_id)):
+        with pytest.raises(concordat_client.InvalidProof):
+            check_bundle(proof, requested, trust, [])
 
 
 def test_lookup_ignores_later_terms() -> None:

@@ -12,7 +12,7 @@ from support.peer_formats import PEER_FORMATS, SEALED_PEER_FORMATS
 from support.proposals import pass_proposal
 from support.write_load import wait_for
 
-from integration.consortium.test_hosted_departments import add_source, count_rows, create_grant
+from integration.consortium.small_dataset import add_source, count_rows, create_grant
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -263,6 +263,15 @@ def test_old_auditor_asks_for_an_upgrade_without_a_finding(voted: Upgrade, comma
     assert not list(voted.path("mirror").glob("evidence/*"))
 
 
+@pytest.mark.parametrize("name", ["old", *NEW_TERMS])
+def test_old_command_warns_of_terms_that_it_cannot_show(voted: Upgrade, name: str) -> None:
+    node = voted.consortium[PROVIDER]
+    options = ("--url", node.url, "--token", node.tokens["steward"])
+    shown = voted.old.run("concordat", "grant", "show", voted.grant_ids[name], *options)
+    assert shown.returncode in (0, 5), shown.stderr
+    assert ("newer version" in " ".join((shown.stdout + shown.stderr).split())) == (name != "old")
+
+
 def test_node_that_is_restored_from_an_old_backup_serves(restored: Upgrade) -> None:
     restored.assert_in_vault(SECOND_PROVIDER, restored.serve_from(SECOND_PROVIDER))
     restored.assert_in_vault(SECOND_PROVIDER, restored.backed_up_lookups)

@@ -33,7 +33,7 @@ export async function fetchText(url, attempt = 1) {
 
 /** Returns the state of a mark whose verification threw. Only "unchecked" is not shown as a failure. */
 export function classifyError(error) {
-  if (["unsupported-browser", "newer-version"].includes(error.code)) return "unchecked";
+  if (error.code === "unsupported-browser") return "unchecked";
   return error instanceof Unavailable || error.code === "node-silent" ? "unavailable" : "invalid";
 }
 

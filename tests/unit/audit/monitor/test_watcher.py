@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client import CollectorRegistry, generate_latest
 from support.factories import InMemoryConsortium
-from support.forged_ledgers import Branch
+from support.forged_ledgers import Branch, build_upgraded_ledger
 from support.leveldb_ledger import dataset
 from support.requirements import needs_tool
 
@@ -24,6 +24,7 @@ from audit.monitor.nodes import WatchedNode
 from audit.monitor.store import FindingStore
 from audit.monitor.watcher import UNAVAILABLE_MS, Watcher
 from cli.main import main
+from contracts.consortium import RULES_SUPPORTED, NodeSupports
 from ledger import store_keys
 from ledger.checkpoints import parse_certificate
 from ledger.codec import encode
@@ -126,6 +127,28 @@ def test_forked_node_is_named_whichever_side_the_mirror_follows(
     evidence = Path(str(finding.details["evidence"])).read_bytes()
     assert check_evidence(evidence, CITY.genesis_file).departments == finding.departments
     assert watcher.run_round(2).findings == [finding]
+
+
+def test_monitor_asks_for_an_upgrade_when_later_rules_take_effect(
+    server: Server, tmp_path: Path
+) -> None:
+    upgraded = build_upgraded_ledger()
+    earlier = Branch(upgraded.consortium)
+    genesis = tmp_path / "genesis.json"
+    genesis.write_bytes(upgraded.genesis.to_json())
+    options = ["--once", "--token=token", f"--genesis={genesis}", f"--mirror={tmp_path / 'mirror'}"]
+
+    def watch(branch: Branch) -> tuple[int, bool]:
+        server.branches = {"a": branch}
+        result = CliRunner().invoke(main, ["audit", "watch", server.url("a"), *options])
+        return result.exit_code, "Install a newer version" in " ".join(result.output.split())
+
+    assert watch(upgraded) == (5, True)
+    support = NodeSupports(upgraded.genesis.genesis.voters[0], RULES_SUPPORTED + 1)
+    earlier.block(upgraded.consortium.record("health", "node.supports", support))
+    earlier.certify(["health"])
+    assert watch(earlier) == (0, False)
+    assert watch(upgraded) == (5, True)
 
 
 def test_uncertified_history_casts_no_suspicion_on_an_honest_node(

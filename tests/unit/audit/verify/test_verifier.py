@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.factories import InMemoryConsortium
+from support.forged_ledgers import Branch, build_upgraded_ledger
 from support.leveldb_ledger import build_populated_store
 
 from audit.verify.findings import FINDINGS
@@ -358,16 +359,32 @@ def test_newer_leaf_without_a_vote_for_new_rules_is_a_finding(
     assert [finding.code for finding in audited(store, genesis).findings] == ["malformed-leaf"]
 
 
-def test_level_without_state_asks_for_newer_version(
-    store: MemoryStore, genesis: GenesisFile
+@pytest.mark.parametrize("level", ["structure", "signatures"])
+def test_uncertified_newer_leaf_is_a_finding_at_lower_levels(
+    store: MemoryStore, genesis: GenesisFile, level: Level
 ) -> None:
     make_last_header_look_newer(store)
+    result = Verifier(genesis, store, level=level).run()
+    assert result.findings[0].code == "certificate-invalid"
+
+
+@pytest.fixture
+def upgraded() -> Branch:
+    return build_upgraded_ledger()
+
+
+def test_ledger_under_later_rules_is_newer(upgraded: Branch) -> None:
     with pytest.raises(NewerVersion):
-        Verifier(genesis, store, level="signatures").run()
+        audited(MemoryStore(upgraded.values), upgraded.genesis, upgraded.checkpoint)
 
 
-def test_newer_leaf_does_not_hide_earlier_finding(store: MemoryStore, genesis: GenesisFile) -> None:
+def test_later_rules_hide_no_fork(upgraded: Branch) -> None:
+    seen = msgspec.structs.replace(upgraded.checkpoint, root=bytes(32))
+    result = audited(MemoryStore(upgraded.values), upgraded.genesis, seen)
+    assert [finding.code for finding in result.findings] == ["ledger-forked"]
+
+
+def test_later_rules_hide_no_changed_block(upgraded: Branch) -> None:
+    store = MemoryStore(upgraded.values)
     make_last_header_look_newer(store)
-    store.damages.append(("000003.log", "a checksum differs"))
-    result = Verifier(genesis, store, level="signatures").run()
-    assert [finding.code for finding in result.findings] == ["file-corrupt"]
+    assert audited(store, upgraded.genesis).findings[0].code == "certificate-invalid"

@@ -206,8 +206,8 @@ def test_spans_import_nothing_while_tracing_is_off() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_rpc_request_has_the_context_as_an_optional_last_field() -> None:
-    assert encode(Request(1, "exchange", b"")) == msgpack.packb([1, "exchange", b""])
+def test_rpc_request_has_the_context_as_its_last_field() -> None:
+    assert encode(Request(1, "exchange", b"")) == msgpack.packb([1, "exchange", b"", ""])
     traced = msgpack.packb([1, "exchange", b"", TRACEPARENT])
     assert REQUEST.decode(traced).traceparent == TRACEPARENT
     with pytest.raises(Malformed):
