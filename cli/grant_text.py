@@ -115,7 +115,7 @@ def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
     """Print the output of `grant show`."""
     print_summary(
         f"grant {details['grant_id']}",
-        _summarize_grant(details, zone) | _warn_of_unknown_terms(details),
+        {**_summarize_grant(details, zone), **_warn_of_unknown_terms(details)},
     )
     if details["pending"] is not None:
         print_changes(details, zone)

@@ -256,11 +256,16 @@ def required_rules_version(value: Any) -> int:
     if isinstance(value, Format):
         used.append(value.since)
         for name, versions in value.later_values.items():
-            field = getattr(value, name)
-            used += [
-                versions.get(item, 1) for item in (field if type(field) is tuple else (field,))
-            ]
+            used += [versions.get(item, 1) for item in _flatten(getattr(value, name))]
     return max([1, *used, *map(required_rules_version, fields)])
+
+
+def _flatten(value: Any) -> Iterator[Any]:
+    if type(value) is tuple:
+        for item in value:
+            yield from _flatten(item)
+    else:
+        yield value
 
 
 def check_rules_version(value: Value, rules: int) -> Value:

@@ -13,6 +13,8 @@ from msgspec import inspect
 NAME_LENGTH_MAX = 40
 """Unknown names and values are untrusted, so errors quote only this many characters."""
 
+_SCALARS = (inspect.BytesType, inspect.IntType, inspect.StrType)
+
 
 class UnknownFields:
     """Separates decoded data into what this version knows and what it does not.
@@ -39,7 +41,12 @@ class UnknownFields:
             case inspect.LiteralType():
                 return self._filter_literal(data, info.values, name)
             case inspect.VarTupleType() if isinstance(data, list):
-                return [self._filter(item, info.item_type, name) for item in data]
+                if not isinstance(info.item_type, _SCALARS):
+                    return [self._filter(item, info.item_type, name) for item in data]
+            case inspect.TupleType() if isinstance(data, list):
+                if len(data) == len(info.item_types):  # a pair never grows
+                    items = zip(data, info.item_types, strict=True)
+                    return [self._filter(item, item_type, name) for item, item_type in items]
         return data
 
     def _filter_struct(self, data: Any, info: inspect.StructType) -> Any:
@@ -71,6 +78,9 @@ class UnknownFields:
     def _filter_union(self, data: Any, info: inspect.UnionType, name: str) -> Any:
         structs = [member for member in info.types if isinstance(member, inspect.StructType)]
         if len(structs) < 2:
+            literals = [each for each in info.types if isinstance(each, inspect.LiteralType)]
+            if choices := tuple(value for each in literals for value in each.values):
+                return self._filter_literal(data, choices, name)
             for member in info.types:
                 data = self._filter(data, member, name)
             return data

@@ -576,17 +576,20 @@ def _check_not_newer(data: bytes, file_type: type[JsonObject], *, what: str) -> 
     unknown = find_unknown_members(data, file_type)
     if unknown is None:
         return
-    untyped = msgspec.json.decode(data)
-    is_other_kind = untyped.get("format") != unknown.known.get("format")
-    if is_other_kind or encode_canonical_json(untyped) != data:
-        return
+    if msgspec.json.decode(data).get("format") != unknown.known.get("format"):
+        return  # another kind of file
     known = None
     if not unknown.has_unknown_value:
-        rest = encode_canonical_json(unknown.known)
-        known = decode_canonical_json(rest, file_type, what=what, bytes_max=len(rest))
+        rest = msgspec.json.encode(unknown.known)  # not indented: its depth is unbounded
+        try:
+            known = msgspec.json.decode(rest, type=file_type)
+        except DECODE_ERRORS:
+            return
+        if msgspec.json.encode(known) != rest:
+            return
     raise NewerFormatVersion(what, unknown.descriptions[0], known=known) from None
 
 
-def encode_canonical_json(content: JsonObject | dict[str, Any]) -> bytes:
+def encode_canonical_json(content: JsonObject) -> bytes:
     """Encode a file as canonical JSON."""
     return msgspec.json.format(msgspec.json.encode(content), indent=1) + b"\n"

@@ -40,9 +40,11 @@ def check_bundle(
     try:
         found = check_proof(proof, trust, trusted).facts["exchange_id"]
     except NewerVersion as error:
-        if exchange_id is None:
-            raise
-        found, newer = verify_bundle_receipt(json.loads(proof), trust)["exchange_id"].hex(), error
+        match bundle := json.loads(proof):
+            case {"statement": {"openings": {"response": dict()}}} if exchange_id is not None:
+                found, newer = verify_bundle_receipt(bundle, trust)["exchange_id"].hex(), error
+            case _:
+                raise
     if exchange_id not in (None, found):
         raise InvalidProof("it is not about the requested exchange")
     return newer

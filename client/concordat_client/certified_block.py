@@ -1,6 +1,7 @@
 """Verifies the records, items and state values from which every kind of statement is composed."""
 
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from . import formats
@@ -30,20 +31,22 @@ class CertifiedBlock:
         self._header = header
         self._checkpoint = checkpoint
 
-    def verify_record(self, part: Any) -> dict[str, Any]:
+    def verify_record(self, part: Any, *, strict: bool = True) -> dict[str, Any]:
         """Verify a record's inclusion and signature, and return it with its `leaf_index`."""
         size, root = self._checkpoint.tree_size, self._checkpoint.root
         verify_inclusion(part["leaf"], part["leaf_index"], size, part["path"], root)
-        return verify_record_signature(part["leaf"], *self._ledger_ids) | {
+        return verify_record_signature(part["leaf"], *self._ledger_ids, strict=strict) | {
             "leaf_index": part["leaf_index"]
         }
 
-    def verify_item(self, part: Any, kind: str, body: Validator) -> tuple[Any, Any]:
+    def verify_item(
+        self, part: Any, kind: str, body: Validator, *, strict: bool = True
+    ) -> tuple[Any, Any]:
         """Verify that an item is in an exchange record of this kind. Return the record and line."""
-        record = self.verify_record(part["record"])
+        record = self.verify_record(part["record"], strict=strict)
         if record["kind"] != kind:
             raise InvalidProof(f"a record is of the kind {record['kind']}, not {kind}")
-        lines = unpack(record["body"], body)["lines"]
+        lines = unpack(record["body"], body if strict else partial(ignore_unknown, body))["lines"]
         if part["line"] >= len(lines):
             raise InvalidProof("its record has no such line")
         line, index = lines[part["line"]], part["item_index"]

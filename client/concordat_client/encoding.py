@@ -376,9 +376,20 @@ def parse_json(data: bytes, *, bytes_max: int) -> Any:
 def parse_canonical_json(data: bytes, validator: Validator, *, bytes_max: int) -> Any:
     """Parse and validate canonical JSON: members in order, indented by one space."""
     value = parse_json(data, bytes_max=bytes_max)
-    if json.dumps(value, indent=1, ensure_ascii=False).encode(errors="replace") + b"\n" != data:
+    if not _is_canonical_json(value, data.decode()):
         raise InvalidProof("the file is not canonical JSON")
     return validator(value)
+
+
+def _is_canonical_json(value: Any, content: str) -> bool:
+    """Compare piece by piece, because indenting deeply nested input could exhaust the memory."""
+    position = 0
+    with suppress(RecursionError):
+        for piece in json.JSONEncoder(indent=1, ensure_ascii=False).iterencode(value):
+            if not content.startswith(piece, position):
+                return False
+            position += len(piece)
+    return content[position:] == "\n"
 
 
 def to_json_value(value: Any) -> Any:

@@ -17,7 +17,6 @@ import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 from . import formats
@@ -120,7 +119,7 @@ def verify_bundle_receipt(bundle: Any, trust: TrustRoot) -> Any:
     header, checkpoint, _ = _verify_block(ignore_unknown(formats.ENVELOPE, bundle), trust)
     part = ignore_unknown(formats.ITEM_PART, bundle["statement"].get("receipt"))
     block = CertifiedBlock(trust, header, checkpoint)
-    block.verify_item(part, "exchange.receipts", partial(ignore_unknown, formats.RECEIPTS))
+    block.verify_item(part, "exchange.receipts", formats.RECEIPTS, strict=False)
     return ignore_unknown(unpack, part["item"], formats.RECEIPT)
 
 

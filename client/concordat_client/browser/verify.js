@@ -165,7 +165,7 @@ const GENESIS = versioned([0, 6], fields(GENESIS_FIELDS, DEPARTMENTS));
 const SUCCESSOR_GENESIS = versioned([0, 6], fields(`${GENESIS_FIELDS} continues`, DEPARTMENTS));
 const HEADER_FIELDS =
   "tag version ledger_id height previous_hash term entry_hash time_ms tree_size tree_root state_root voters record_count";
-const HEADER = versioned([1], fields(HEADER_FIELDS));
+const HEADER = versioned([1], fields(HEADER_FIELDS, { voters: checkedArray("voters incoming") }));
 /** Parses a header of any version. These fields mean the same in all. */
 const KNOWN_HEADER = (values) => fields(HEADER_FIELDS)(values.slice(0, HEADER_FIELDS.split(" ").length));
 const RECORD_KINDS =
@@ -517,7 +517,7 @@ async function verifyBlock(trust, { height, tree_size: size, root, signers }, bl
     equal(header.ledger_id, trust.ledgerId);
   require(height && matches, "wrong-block");
   await verifyLeaf(block.header, size - 1, size, block.path, root);
-  const after = header.voters.filter((set) => set.length).map((set) => set.map(hex));
+  const after = header.voters.slice(0, 2).filter((set) => set.length).map((set) => set.map(hex));
   const sets = [...trust.changes.findLast((change) => change.height < height).sets, ...after];
   const nodes = signers.map((signer) => signer.node_id);
   const sorted = nodes.every((node, i) => !i || nodes[i - 1] < node);
@@ -539,7 +539,7 @@ async function verifyBlock(trust, { height, tree_size: size, root, signers }, bl
 
 export async function readRecord(trust, { tree_size: size, root }, { leaf, leaf_index: index, path }) {
   await verifyLeaf(leaf, index, size, path, root);
-  const [tag, header, signature] = unpack(leaf);
+  const { tag, header, signature } = fields("tag header signature")(unpack(leaf));
   const record = RECORD(unpack(header));
   const message = join(utf8.encode("concordat/record/v1\0"), record.ledger_id, header);
   const signed = tag === 1 && (await isSigned(record.key, message, signature));

@@ -41,6 +41,8 @@ SEALED = (
     "audit.proofs.format.VoterChain",
     "ledger.blocks.",
     "ledger.checkpoints.",
+    "ledger.records.RecordLeaf",
+    "ledger.records._Envelope",
 )
 """Formats and modules that never change, besides `SEALED_PEER_FORMATS`. Nor does what they nest."""
 
@@ -227,7 +229,7 @@ def _list_variants(info: Any, values: Mapping[Any, int]) -> list[tuple[str, int 
     """Describe each alternative of a type, with its declared rules version.
 
     Args:
-        values: The field's `later_values`. They apply to a value or to a flat tuple of values.
+        values: The field's `later_values`. They apply to a value, also inside tuples.
     """
     match info:
         case types.Metadata():
@@ -249,7 +251,7 @@ def _list_variants(info: Any, values: Mapping[Any, int]) -> list[tuple[str, int 
             return [
                 (f"item {n}/{len(info.item_types)} {each}", since)
                 for n, item in enumerate(info.item_types, 1)
-                for each, since in _list_variants(item, {})
+                for each, since in _list_variants(item, values)
             ]
         case _ if hasattr(info, "cls"):
             return [(info.cls.__name__, None)]
@@ -263,7 +265,7 @@ def _list_variants(info: Any, values: Mapping[Any, int]) -> list[tuple[str, int 
     return [
         (f"{kind} of {each}", since)
         for item in inner.values()
-        for each, since in _list_variants(item, {} if hasattr(item, "item_type") else values)
+        for each, since in _list_variants(item, values)
     ] or [(kind, None)]
 
 

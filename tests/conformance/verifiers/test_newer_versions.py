@@ -6,6 +6,7 @@ and having the voters certify the result.
 
 import base64
 import json
+import tracemalloc
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from pathlib import Path
@@ -41,12 +42,13 @@ from conformance.verifiers.forged_values import (
     full_grant,
 )
 from contracts import grants
+from contracts.catalogue import Dataset
 from contracts.exchanges import Item, Receipt, Receipts
 from contracts.registry import CONTRACTS
 from contracts.row_filters import RowCondition
 from ledger.attachments import items_root
 from ledger.blocks import BlockHeader
-from ledger.codec import encode
+from ledger.codec import Decoder, encode
 from ledger.errors import NewerVersion
 from ledger.genesis import Genesis, fingerprint, parse_genesis_file
 from ledger.records import RecordHeader, RecordLeaf, record_bytes
@@ -98,6 +100,10 @@ def _extend(value: Any, info: inspect.Type, seen: set[type]) -> Iterator[Any]:
             yield "later" if isinstance(value, str) else value + 1
         case inspect.VarTupleType() if value:
             yield from ([each, *value[1:]] for each in _extend(value[0], info.item_type, seen))
+        case inspect.TupleType():
+            for index, item_type in enumerate(info.item_types):
+                for each in _extend(value[index], item_type, seen):
+                    yield [*value[:index], each, *value[index + 1 :]]
         case inspect.StructType() if info.cls not in seen:
             seen.add(info.cls)
             start = 0 if info.tag is None else 1
@@ -239,13 +245,38 @@ def test_later_fields_and_values_are_newer(value: Any, prove: Callable[[bytes], 
 
 
 def test_later_block_header_is_newer() -> None:
-    def append(header: bytes) -> bytes:
-        return extend(header, BlockHeader)[0]
+    count = len(extend(files.parse_proof(PROOFS["record.json"]).block.header, BlockHeader))
+    proofs = [
+        prove_with_header(lambda header, index=index: extend(header, BlockHeader)[index])
+        for index in range(count)
+    ]
+    assert get_verdicts(proofs) == {"newer"}
 
-    def raise_version(header: bytes) -> bytes:
-        return extend(header, BlockHeader)[1]
 
-    assert get_verdicts([prove_with_header(append), prove_with_header(raise_version)]) == {"newer"}
+def test_later_fields_and_values_of_datasets_are_newer() -> None:
+    bundle = files.parse_proof(PROOFS["bundle.json"]).statement
+    assert isinstance(bundle, files.BundleStatement)
+    assert bundle.dataset.value is not None
+    extended = extend(bundle.dataset.value, Dataset)
+    assert any(b"later" in msgpack.packb(msgpack.unpackb(each)[3]) for each in extended), "a pair"
+    for each in extended:
+        with pytest.raises(NewerVersion):
+            Decoder(Dataset, what="dataset", bytes_max=len(each)).decode(each)
+
+
+def test_deeply_nested_member_is_not_indented() -> None:
+    nested = ",".join(["[" * 400 + "]" * 400] * 200)
+    proof = PROOFS["record.json"].replace(b"{\n", b'{\n "later": [%b],\n' % nested.encode(), 1)
+    tracemalloc.start()
+    try:
+        with pytest.raises(NewerVersion):
+            check_proof(proof, CITY.genesis)
+        with pytest.raises(concordat_client.InvalidProof):
+            concordat_client.check_proof(proof, GENESIS)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 150 * len(proof)
 
 
 def test_later_record_kind_and_item_type_are_newer() -> None:

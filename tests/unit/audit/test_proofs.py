@@ -223,7 +223,6 @@ def test_non_canonical_encodings_are_rejected(
         data[:-1],
         data.replace(b"\n", b"\r\n"),
         json.dumps(loose).encode(),
-        json.dumps(loose | {"note": ""}).encode(),
         data.replace(b"{\n", b'{\n "ledger_id": "' + b"0" * 64 + b'",\n', 1),
         data.replace(b"proof/1", b"proof/0"),
         data.replace(loose["ledger_id"].encode(), loose["ledger_id"].upper().encode()),

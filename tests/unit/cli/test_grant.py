@@ -12,6 +12,8 @@ from cli.client import connect
 from cli.grant import _confirm_version
 from cli.grant_text import list_term_changes, summarize_version
 from cli.output import CommandError
+from contracts.consortium import RULES_SUPPORTED
+from ledger.errors import NewerVersion
 from node.web.handlers.serializers import grant_view
 from unit.contracts.builders import amendment
 from unit.contracts.harness import Scenario
@@ -33,6 +35,15 @@ def test_version_is_required_without_terminal(writer: Any) -> None:
     with pytest.raises(CommandError, match="--version is required"):
         _confirm_version(writer, "ab", "approve", None)
     assert _confirm_version(writer, "ab", "approve", 1) == "/v1/grants/ab/approve?version=1"
+
+
+def test_terms_of_later_rules_are_not_omitted_silently(writer: Any) -> None:
+    details = writer.client.get()
+    assert "not shown" not in summarize_version(details, UTC)
+    later = details | {"rules_version": RULES_SUPPORTED + 1}
+    assert "newer version" in summarize_version(later, UTC)["not shown"][0]
+    with pytest.raises(NewerVersion):
+        summarize_version(later | {"disclosure": "later"}, UTC)
 
 
 def test_terms_are_shown_before_confirmation(

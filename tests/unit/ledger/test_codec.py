@@ -1,6 +1,6 @@
 """Tests for canonical encoding, and for text validation across Python versions."""
 
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 import msgpack
 import msgspec
@@ -342,6 +342,17 @@ def test_value_reports_required_rules_version() -> None:
     assert required_rules_version(holding(Extended("a", "b"))) == 2
     assert required_rules_version((Extended("a"), Extended("a", count=2))) == 4
     assert required_rules_version(Either(Brought("a"))) == 3
+
+
+def test_later_value_needs_its_rules_version_wherever_the_field_holds_it() -> None:
+    class Table(Format, frozen=True):
+        later_values: ClassVar = {"columns": {"date": 2}}
+
+        name: Literal["date", "other"]
+        columns: tuple[tuple[int, Literal["text", "date"]], ...]
+
+    assert required_rules_version(Table("date", ((1, "text"),))) == 1
+    assert required_rules_version(Table("other", ((1, "text"), (2, "date")))) == 2
 
 
 def test_original_fields_are_never_omitted() -> None:
