@@ -36,7 +36,7 @@ from system.upgrade.verifiers import collect_verdicts, write_forgery
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 
-OLD_COMMIT = "045f4df8d3b91827c6e8871efbc98c6ee2ddcc19"
+OLD_COMMIT = "f45a28714eb3f833f58e60810bb12bc8352c15f9"
 """A commit with the formats, the client and the verifiers of 0.5.0."""
 
 NEW_TERMS = {
