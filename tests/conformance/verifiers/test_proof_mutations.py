@@ -133,7 +133,7 @@ def show_with_browser(inputs: Sequence[Files]) -> Iterator[object]:
         PROJECT / "client" / "concordat_client" / "browser" / "bundle.js", texts
     ):
         # bundle.js imports access-log.js, which has its own tests.
-        is_shown = shown not in (None, "unconfirmed") and shown["kind"] != "access-log"
+        is_shown = shown not in (None, "unconfirmed", "newer") and shown["kind"] != "access-log"
         yield shown if is_shown else None
 
 

@@ -4,7 +4,7 @@ import { createInterface } from "node:readline";
 
 globalThis.crypto ??= (await import("node:crypto")).webcrypto; // Node.js 18
 const folder = process.argv[2];
-const { InvalidProof } = await import(`${folder}/verify.js`);
+const { InvalidProof, Newer } = await import(`${folder}/verify.js`);
 const { verifyAccessLog } = await import(`${folder}/access-log.js`);
 const { verifyVrf } = await import(`${folder}/vrf.js`);
 
@@ -14,7 +14,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   const { list, genesis, key, message, proof } = JSON.parse(line);
   const checked = list
     ? verifyAccessLog(list, genesis).catch((error) => {
-        if (!(error instanceof InvalidProof)) throw error;
+        if (!(error instanceof InvalidProof || error instanceof Newer)) throw error;
         return { refused: error.message };
       })
     : verifyVrf(bytes(key), bytes(message), bytes(proof)).then(
