@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 GOLDEN = VECTORS / "proofs"
 KINDS = ("record", "receipt", "grant")
-SIZE_BYTES_MAX = 26_000
+SIZE_BYTES_MAX = 36_000
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import combinations
 
 import pytest
-from concordat_client.errors import InvalidProof
+from concordat_client.errors import InvalidProof, NewerVersion
 from concordat_client.receipts import verify_checkpoint
 from concordat_client.trust import TrustRoot
 from support.paths import VECTORS
@@ -98,7 +98,7 @@ def test_verifiers_agree_on_all_mutations(kind: str, golden_genesis: GenesisFile
 def trusts(genesis: bytes, voters: bytes | None = None) -> tuple[bool, bool]:
     """Return whether the auditor and the client trust a genesis file and voter chain."""
     found = []
-    for make, refuses in ((AuditorsTrust, LedgerError), (TrustRoot, InvalidProof)):
+    for make, refuses in ((AuditorsTrust, LedgerError), (TrustRoot, (InvalidProof, NewerVersion))):
         try:
             make(parse_genesis_file(genesis) if make is AuditorsTrust else genesis, voters)
             found.append(True)
