@@ -29,6 +29,7 @@ from audit.proofs.format import InvalidProof
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, Cosignature
 from ledger.codec import encode
+from ledger.errors import NewerVersion
 from ledger.evidence import (
     CertifiedOther,
     CommittedReplaced,
@@ -393,7 +394,7 @@ def test_evidence_reports_departments_and_conflicts(files: dict[str, bytes], tru
 def convicts(data: bytes, trunk: Branch) -> VerifiedEvidence | None:
     try:
         return check_evidence(data, trunk.genesis)
-    except InvalidProof as error:
+    except (InvalidProof, NewerVersion) as error:
         return None if error.remedy else VerifiedEvidence(b"", "a refusal without a remedy", ())
 
 
