@@ -43,6 +43,7 @@ from ledger.checkpoints import (
     parse_certificate,
 )
 from ledger.codec import encode
+from ledger.errors import NewerVersion
 from ledger.genesis import parse_genesis_file
 from ledger.records import Record, parse_leaf
 from ledger.tree import leaf_hash, root_of
@@ -140,7 +141,7 @@ class Ledger:
         """Return whether the proof is valid. Asserts that a rejection includes a remedy."""
         try:
             self.check(data)
-        except InvalidProof as error:
+        except (InvalidProof, NewerVersion) as error:
             return not error.remedy
         return True
 
