@@ -36,6 +36,7 @@ from contracts.calendars import DAY_MS
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.row_filters import RowCondition
 from contracts.usage_index_proofs import VerifiableAccessLog
+from ledger.errors import NewerVersion
 from ledger.vrf import VrfKey, get_proven_output
 
 pytestmark = pytest.mark.slow
@@ -116,7 +117,7 @@ def show(project: Path, register: PatientRegister, *files: bytes) -> list[Any]:
 def show_with_auditor(register: PatientRegister, data: bytes) -> Any:
     try:
         return check_proof(data, register.branch.genesis).facts
-    except InvalidProof:
+    except (InvalidProof, NewerVersion):
         return None
 
 

@@ -139,13 +139,14 @@ def back_up(machine: Machine, paper: str) -> None:
 def upgrade(by_package: Machine, by_folder: Machine) -> None:
     """Perform a rolling upgrade."""
     version = "git -c user.name=a -c user.email=a@example commit --quiet --allow-empty -m next"
-    by_folder.run(f"cd /srv/concordat && {version}")
+    by_folder.run(f"cd /srv/concordat && {version} && git tag v9.0.0")
     by_package.run(page_line("concordat-node maintenance on"))
     started = by_package.run("systemctl show --property=MainPID concordat")
     by_package.run("cd concordat && " + page_line("sudo apt-get install"))
     assert by_package.run("systemctl show --property=MainPID concordat") != started
     by_package.ready()
-    by_folder.run(" && ".join(page_section("Install the new version")), internet=True)
+    commands = ("VERSION=9.0.0", *page_section("Install the new version"))
+    by_folder.run(" && ".join(commands), internet=True)
     by_folder.ready()
     assert "next" in by_folder.run("git -C /opt/concordat log --oneline -1")
 
