@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 GOLDEN = VECTORS / "proofs"
 KINDS = ("record", "receipt", "grant")
-SIZE_BYTES_MAX = 36_000
+SIZE_BYTES_MAX = 33_000
 
 
 @pytest.fixture(scope="module")
