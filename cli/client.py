@@ -90,7 +90,7 @@ class Client:
         except ValueError:
             error_console.print(
                 f"warning: this machine does not know the node's time zone {name}, so dates are "
-                "in UTC. Install the package tzdata."
+                "in UTC. Upgrade the Python package tzdata."
             )
             return UTC
 

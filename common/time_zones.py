@@ -46,13 +46,11 @@ def get_system_time_zone() -> tzinfo:
     name = os.environ.get("TZ", "").removeprefix(":") or "/etc/localtime"
     if name.startswith("/"):
         name = os.path.realpath(name).rpartition("zoneinfo/")[2]
-    now = datetime.now(UTC)
-    offset = now.astimezone().utcoffset()
+    if not _OFFSET.fullmatch(name):  # POSIX reads TZ=UTC+08:00 as 8 hours west
+        with suppress(ValueError):
+            return parse_time_zone(name.replace("Etc/UTC", "UTC"))
+    offset = datetime.now(UTC).astimezone().utcoffset()
     assert offset is not None, "the time is aware"
-    with suppress(ValueError):
-        zone = parse_time_zone(name.replace("Etc/UTC", "UTC"))
-        if now.astimezone(zone).utcoffset() == offset:  # POSIX reads TZ=UTC+08:00 as 8 hours west
-            return zone
     return timezone(offset)
 
 

@@ -613,7 +613,7 @@ def _check_console(path: Path, config: Config) -> None:
             suggestion = did_you_mean(role, READER_ROLES)
             raise ConfigInvalid(f"{path}: roles.{group} = {role!r} is not a valid role{suggestion}")
     try:
-        if console.time_zone:  # a minimal system may have no time zone database
+        if console.time_zone:
             ZoneInfo(console.time_zone)
     except (OSError, ValueError, KeyError):
         raise ConfigInvalid(
