@@ -33,7 +33,9 @@ _READERS = {"GOLDEN", "RELEASES", "VECTORS", "read_golden", "unpack_golden"}
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> None:
     """Add the advice to an exception before pytest reports it."""
     names = vars(item.module) if isinstance(item, pytest.Function) else {}
-    if call.excinfo is not None and not _READERS.isdisjoint(names):
+    if call.excinfo is None or call.excinfo.errisinstance(pytest.skip.Exception):
+        return
+    if not _READERS.isdisjoint(names):
         call.excinfo.value.add_note(RECORDED_DATA_ADVICE)
 
 
