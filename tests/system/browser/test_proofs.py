@@ -73,6 +73,22 @@ def test_proofs_are_verified_locally_without_upload(
     assert not [each for each in sent if not each.startswith("GET ")]
 
 
+def test_newer_proof_is_neither_valid_nor_invalid(
+    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+) -> None:
+    newer = proofs["may read"].replace(b"concordat/proof/1", b"concordat/proof/2")
+    page = open_anonymous(browser, node)
+    page.goto("/verify")
+    result = page.locator("#result")
+    drop(page, newer)
+    expect(result).to_contain_text("The file was not verified")
+    expect(result).to_contain_text("from a newer version of Concordat")
+    expect(result).to_contain_text("Do not rely on it yet")
+    assert find_accessibility_violations(page) == []
+    drop(page, newer.replace(b'"root": "', b'"root": "A', 1))
+    expect(result).to_contain_text("This proof is invalid")
+
+
 def test_bundle_is_described_and_its_separate_content_is_checked(
     browser: "Browser", node: DevConsortium, tmp_path: Path
 ) -> None:
