@@ -43,14 +43,19 @@ def get_system_time_zone() -> tzinfo:
 
     Unlike Python's local time, the result has a name that another machine can parse.
     """
+    now = datetime.now(UTC)
+    offset = now.astimezone().utcoffset()
+    assert offset is not None, "the time is aware"
     name = os.environ.get("TZ", "").removeprefix(":") or "/etc/localtime"
-    if name.startswith("/"):
+    is_file = name.startswith("/")
+    if is_file:
         name = os.path.realpath(name).rpartition("zoneinfo/")[2]
     if not _OFFSET.fullmatch(name):  # POSIX reads TZ=UTC+08:00 as 8 hours west
         with suppress(ValueError):
-            return parse_time_zone(name.replace("Etc/UTC", "UTC"))
-    offset = datetime.now(UTC).astimezone().utcoffset()
-    assert offset is not None, "the time is aware"
+            zone = parse_time_zone(name.replace("Etc/UTC", "UTC"))
+            # In a container, the host's zone may be mounted over a file with another zone's name.
+            if not is_file or now.astimezone(zone).utcoffset() == offset:
+                return zone
     return timezone(offset)
 
 
