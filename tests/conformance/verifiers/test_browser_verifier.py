@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 GOLDEN = VECTORS / "proofs"
 KINDS = ("record", "receipt", "grant")
 SIZE_BYTES_MAX = 33_000
+"""The script is one file, and lists every record kind and enumeration to recognize newer ones."""
 
 
 @pytest.fixture(scope="module")
