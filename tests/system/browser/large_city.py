@@ -127,7 +127,7 @@ def slugify(title: str) -> str:
 
 
 class ActivityGenerator:
-    """Generates the departments' records. Deterministic except for IDs and keys."""
+    """Generates the departments' records. IDs, keys and request counts vary by run."""
 
     def __init__(self, authors: RecordSigner) -> None:
         self._authors = authors
@@ -155,7 +155,10 @@ class ActivityGenerator:
             for consumer in required + self._rng.sample(others, consumers - len(required)):
                 requested.append(self.request(provider, consumer, now_ms))
                 grant_id = parse_record(requested[-1]).record_id
-                self._grants[provider, consumer] = grant_id, traffic * self._rng.random() ** 2.6
+                share = self._rng.random() ** 2.6
+                if consumer == FAILING[1]:
+                    share = 1.0  # only the busiest consumers have their own row in the diagram
+                self._grants[provider, consumer] = grant_id, traffic * share
                 decision = GrantApprove(grant_id, 1)
                 approved.append(
                     self._authors.record(
