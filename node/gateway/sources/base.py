@@ -174,6 +174,21 @@ class ColumnNotFound(SourceDataError):
     """The source lacks a field's column."""
 
 
+class EmptySource(SourceDataError):
+    """The source has no row, or none with an identifier, as in the middle of a reload."""
+
+    operator_remedy = (
+        "Load the register again. If it can really be empty, as a list of today's orders can, set "
+        "may_be_empty = true for the source."
+    )
+
+    def __init__(self, source: str) -> None:
+        super().__init__(
+            f"{source}: it has no rows, or none with an identifier",
+            public_detail="the source is empty, perhaps because it is being reloaded",
+        )
+
+
 class AmbiguousSourceData(SourceDataError):
     """The source has a value that cannot be read until its notation is configured."""
 
@@ -272,12 +287,15 @@ class Source(ABC):
         concurrency_max: The most requests that the provider sends to the source at once.
         local_file: The file of which each node has its own copy, if the source reads one.
         notations: How the source writes its values.
+        may_be_empty: Whether a file or table without rows is served. Otherwise reads fail with
+            `EmptySource`.
     """
 
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
     local_file: LocalFile | None = None
     notations: Notations = NO_NOTATIONS
+    may_be_empty = False
 
     def get_number_format(self, field: SourceField) -> NumberFormat:
         """Return the format of a resident field's numbers, with this source's spelling."""

@@ -66,7 +66,14 @@ class SourceSettings:
 
 
 @dataclass(frozen=True, kw_only=True)
-class SqlSettings(SourceSettings):
+class StoredSettings(SourceSettings):
+    """Settings of a file or a database's table."""
+
+    may_be_empty: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class SqlSettings(StoredSettings):
     """Settings of a database table or view."""
 
     url: str
@@ -91,7 +98,7 @@ class ServiceSettings(ServiceDeclaration):
 
 
 @dataclass(frozen=True, kw_only=True)
-class FileSettings(SourceSettings):
+class FileSettings(StoredSettings):
     """Settings of a file of any format."""
 
     path: str
@@ -171,6 +178,7 @@ def load_sources(
                 )
             source = by_dataset[settings.dataset] = _create_source(name, settings, base, outgoing)
             source.concurrency_max = settings.concurrency_max or source.concurrency_max
+            source.may_be_empty = isinstance(settings, StoredSettings) and settings.may_be_empty
     except ConfigInvalid as error:
         if file is None:
             raise
