@@ -29,10 +29,12 @@ class NumberFormat:
         patterns: Those of the consortium's declaration. If there are none, nothing is a number.
         spelling: A template with a `#` for each character of the number, such as `###.###.###-##`.
             May be empty.
+        zeros_max: The most leading zeros that `parse` restores, or None for any number.
     """
 
     patterns: tuple[str, ...]
     spelling: str = ""
+    zeros_max: int | None = None
 
     @property
     def lengths(self) -> tuple[int, ...]:
@@ -50,19 +52,24 @@ class NumberFormat:
             pad: Whether to restore the leading zeros that a numeric column drops.
         """
         text = text.strip(BLANKS)
+        # The spelling comes first, so that an added pattern never changes what a value means.
+        match = _compile_spelling(self.spelling).fullmatch(text) if self.spelling else None
+        bare = "".join(match.groups()) if match else text
+        return self._convert(bare, pad=pad) or (text if self.is_official(text) else None)
+
+    def _convert(self, text: str, *, pad: bool) -> str | None:
         if self.is_official(text):
             return text
-        if self.spelling and (match := _compile_spelling(self.spelling).fullmatch(text)):
-            text = "".join(match.groups())
-            if self.is_official(text):
-                return text
         if not text.isascii():  # Some other letters become ASCII when their case changes.
             return None
         candidates = {text.upper(), text.lower()}
         if pad and text.isdigit() and text.strip("0"):  # Registers store 0 for "unknown".
             candidates.update(text.zfill(length) for length in self.lengths)
         numbers = [each for each in candidates if self.is_official(each)]
-        return numbers[0] if len(numbers) == 1 else None
+        if len(numbers) != 1:
+            return None
+        is_too_short = self.zeros_max is not None and len(numbers[0]) - len(text) > self.zeros_max
+        return None if is_too_short else numbers[0]
 
     def spell(self, number: str) -> str:
         """Write a number in `spelling`, or unchanged if that is for numbers of another length."""
@@ -98,17 +105,19 @@ class NumberFormat:
 def derive_identifier(field: SourceField, value: str) -> str:
     """Return the identifier to tag for a subject field's value in a row."""
     if field.subject_kind == "resident":
-        return NumberFormat(field.patterns).parse(value) or UNREADABLE_PREFIX + value
+        # Whether a short value has lost zeros was decided when the row was read.
+        return NumberFormat(field.patterns).parse(value, pad=False) or UNREADABLE_PREFIX + value
     return to_identifier(field, normalize_text(value))
 
 
 def derive_forwarded_identifier(field: SourceField, value: str) -> str:
     """Like `derive_identifier`, for a value in a service call or in a gateway's report."""
     number_format = NumberFormat(field.patterns)
-    if value.isdigit() and number_format.parse(value) is None:
+    number = number_format.parse(value)
+    if value.isdigit() and number is None:
         # A service that reads an integer ignores surplus zeros, so they must not hide the call.
-        value = number_format.parse(value.lstrip("0")) or value
-    return derive_identifier(field, value)
+        number = number_format.parse(value.lstrip("0"))
+    return derive_identifier(field, number or value)
 
 
 def remove_prefix(identifier: str) -> str:

@@ -500,6 +500,9 @@ class Query:
         published: All fields of the dataset, or empty if they are unknown.
         file_format: The format of an export ("format"), or None if the query asks for rows.
         spellings: The operands that `normalize_text` has changed, as they were written.
+        row_filter: The grant's conditions, which the provider adds. A row outside them must not
+            cause an error. Only those that are also in `conditions` select rows.
+        accepted_malformed: That of the dataset's description, which the provider adds.
     """
 
     conditions: tuple[Condition, ...] = ()
@@ -509,6 +512,8 @@ class Query:
     published: tuple[SourceField, ...] = ()
     file_format: FileFormat | None = None
     spellings: tuple[str, ...] = ()
+    row_filter: tuple[Condition, ...] = ()
+    accepted_malformed: int = 0
 
 
 def parse_query(

@@ -28,6 +28,7 @@ from node.gateway.sources.coercion import (
 )
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.locale_formats import Notation
+from node.gateway.sources.similar_cells import build_resemblance_test
 from node.gateway.sources.snapshots import Snapshot
 from node.gateway.sources.subject_fields import read_resident_number, read_whole_number
 from node.outbound.failures import FailureCause, UpstreamUnavailable
@@ -618,7 +619,8 @@ def convert_and_filter(
 
     A lookup skips the rows of other persons before it examines their values. These persons are not
     tagged, so they must not be able to cause an error. Neither can the rows outside the row filter
-    when all rows are requested.
+    when all rows are requested. A row within the row filter whose identifier only resembles a
+    requested one fails the lookup, because it may be that person's.
 
     Args:
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
@@ -637,8 +639,7 @@ def convert_and_filter(
     columns = required_fields(fields, query)
     indexes = {field.name: index for index, field in enumerate(columns)}
     matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
-    naming = build_matchers(Query(tuple(naming_conditions(query))))
-    naming_matchers = [(indexes[name], matches) for name, matches in naming]
+    is_named = _build_naming_test(columns, query, notations)
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
@@ -651,10 +652,7 @@ def convert_and_filter(
         if query.select_all and _fails_a_condition(columns, values, matchers, notations):
             continue
         try:
-            if not all(
-                matches(notations.convert(columns[index], values[index]))
-                for index, matches in naming_matchers
-            ):
+            if not is_named(values):
                 continue
             converted = [
                 notations.convert(field, value)
@@ -675,6 +673,39 @@ def convert_and_filter(
         yield tuple(converted[: len(fields)])
         if yielded == query.limit:
             return
+
+
+def _build_naming_test(
+    columns: Sequence[SourceField], query: Query, notations: Notations
+) -> Callable[[Sequence[object]], bool]:
+    """Return a test whether a lookup names a raw row's person. It raises CoercionError."""
+    indexes = {field.name: index for index, field in enumerate(columns)}
+    conditions = tuple(naming_conditions(query))
+    tests = [
+        (indexes[name], matches, build_resemblance_test(condition))
+        for (name, matches), condition in zip(
+            build_matchers(Query(conditions)), conditions, strict=True
+        )
+    ]
+
+    def is_named(values: Sequence[object]) -> bool:
+        misspelt = None
+        for index, matches, resembles in tests:
+            if not matches(value := notations.convert(columns[index], values[index])):
+                if not resembles(value):
+                    return False
+                misspelt = columns[index]
+        if misspelt is None:
+            return True
+        row_filter = [(indexes[name], m) for name, m in build_matchers(Query(query.row_filter))]
+        if _fails_a_condition(columns, values, row_filter, notations):
+            return False
+        raise CoercionError(
+            f"{misspelt.name} is stored in a spelling that resembles a requested number, but is "
+            "not the same; check the request's spelling, or have the provider correct the cell"
+        )
+
+    return is_named
 
 
 def _fails_a_condition(
@@ -723,7 +754,8 @@ def describe_row(key: Mapping[str, object]) -> str:
 def required_fields(fields: Sequence[SourceField], query: Query) -> list[SourceField]:
     """Return the fields to read: the requested ones in order, then those used in conditions."""
     names = {field.name for field in fields}
-    extra = {c.field.name: c.field for c in query.conditions if c.field.name not in names}
+    conditions = (*query.conditions, *query.row_filter)
+    extra = {c.field.name: c.field for c in conditions if c.field.name not in names}
     return [*fields, *extra.values()]
 
 

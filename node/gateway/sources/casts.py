@@ -220,16 +220,26 @@ def _to_resident_number(number_format: NumberFormat, raw: str) -> str:
     padded = ", ".join(f"repeat('0', {each} - length(u)) || u" for each in number_format.lengths)
     candidates = f"if(regexp_full_match(u, '0*[1-9][0-9]*'), [{padded}], [upper(u), lower(u)])"
     numbers = f"list_distinct([n FOR n IN {candidates} IF {is_official('n')}])"
-    unique = _let("found", numbers, "if(length(found) = 1, found[1], NULL)")
+    is_unique = "length(found) = 1"
+    if number_format.zeros_max is not None:
+        is_unique += f" AND length(found[1]) - length(u) <= {number_format.zeros_max}"
+    unique = _let("found", numbers, f"if({is_unique}, found[1], NULL)")
     parsed = f"CASE WHEN {is_official('u')} THEN u WHEN strlen(u) = length(u) THEN {unique} END"
 
-    bare = f"trim({raw}, {quote_literal(BLANKS)})"
+    number, is_usual = _let("u", "t", parsed), is_official(raw)
     if "#" in (spelling := number_format.spelling):
         pattern = quote_literal(".".join(map(re.escape, spelling.split("#"))))
         parts = [f"t[{run.start() + 1}:{run.end()}]" for run in re.finditer("#+", spelling)]
-        is_spelled = f"regexp_full_match(t, {pattern}) AND NOT {is_official('t')}"
-        bare = _let("t", bare, f"if({is_spelled}, {' || '.join(parts)}, t)")
-    return f"if({is_official(raw)}, {raw}, coalesce({_let('u', bare, parsed)}, {raw}))"
+        bare = f"if(regexp_full_match(t, {pattern}), {' || '.join(parts)}, t)"
+        number = f"coalesce({_let('u', bare, parsed)}, if({is_official('t')}, t, NULL))"
+        if spelling.strip("#"):
+            is_usual += f" AND NOT regexp_full_match({raw}, {pattern})"
+    return f"if({is_usual}, {raw}, coalesce({_let('t', trim_blanks(raw), number)}, {raw}))"
+
+
+def trim_blanks(text: str) -> str:
+    """Translate `str.strip(BLANKS)`."""
+    return f"trim({text}, {quote_literal(BLANKS)})"
 
 
 def _normalize_text(raw: str) -> str:

@@ -49,7 +49,7 @@ class QueryAdapter(Adapter):
         timeout_s = self._get_timeout_s(limits)
         super().__init__(source, media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
         self._field_names = tuple(field.name for field in fields)
-        self._query = query
+        self._query = replace(query, row_filter=row_filter)
         self._scalar_fields = scalar_fields
         self._row_filter = row_filter
         self._filtered_query = replace(query, conditions=row_filter + query.conditions)
