@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -50,6 +51,7 @@ from node.gateway.sources.pagination import (
     PaginationSettings,
     Paginator,
     Selector,
+    find_next_link,
 )
 from node.gateway.sources.subject_fields import create_numeric_refusal, to_integer
 from node.outbound.failures import UpstreamUnavailable
@@ -252,7 +254,8 @@ class HttpReader:
         except WrongStructure:
             raise SourceDataError(
                 f"{self.name}: a row has no column {column}, but a value of another structure on "
-                "its path; correct columns, or the record in the source"
+                "its path, or names that differ only in case; correct columns, or the record in "
+                "the source"
             ) from None
         except KeyError:
             if name not in self.settings.optional:
@@ -323,12 +326,13 @@ class HttpReader:
     ) -> Iterator[list[JsonRow]]:
         """Follow the pages of one request. `normal` is `sent` in NFC."""
         naming = naming_conditions(Query(normal))
-        page_count, has_rows = 0, False
+        page_count, has_rows, is_widened = 0, False, False
 
         def is_requested(record: JsonObject) -> bool:
-            if read.pages_left is None:
+            if read.pages_left is None and not is_widened:
                 return True
-            return any(self.select(RowPage(self._rows.select_rows(record), normal), naming))
+            page = RowPage(self._rows.select_rows(record), normal)
+            return any(self.select(page, normal if read.pages_left is None else naming))
 
         def fetch(request: Request) -> Page:
             nonlocal page_count
@@ -341,8 +345,20 @@ class HttpReader:
             return self._fetch_or_retry(request, read, is_first=page_count == 1)
 
         with self._translate_errors(read):
-            first = self.template.build([self._spell(condition) for condition in sent])
-            for records in self._paginator.read(first, fetch, is_requested):
+            spelled = [self._spell(condition) for condition in sent]
+            first = self.template.build(spelled)
+            pages = self._paginator.read(first, fetch, is_requested)
+            try:
+                first_page = next(pages)
+            except (SourceDataError, SourceUnavailable) as error:
+                widened = self.template.build(spelled, widen=True)
+                is_rejected = isinstance(error, SourceDataError) or error.cause == "rejected"
+                if not is_rejected or widened == first:
+                    raise
+                page_count, is_widened = 0, True
+                pages = self._paginator.read(widened, fetch, is_requested)
+                first_page = next(pages)
+            for records in chain([first_page], pages):
                 has_rows = has_rows or bool(records)
                 yield [row for record in records for row in self._rows.select_rows(record)]
 
@@ -376,7 +392,8 @@ class HttpReader:
             body = read_body(response, read.page_bytes_max)
         if body is None or VALUE_BYTES_MIN * sum(map(body.count, b"[{,")) > read.page_bytes_max:
             raise SourceDataError(f"{self.name}: the response is too large; request smaller pages")
-        empty = Page(status, response.headers, response.links.get("next", {}).get("url"), None, [])
+        next_link = find_next_link(response.headers.get("Link", ""), request.url)
+        empty = Page(status, response.headers, next_link, None, [])
         try:
             page = empty._replace(content=parse_json(body, response.charset_encoding))
         except (ValueError, LookupError, ArithmeticError, RecursionError) as error:

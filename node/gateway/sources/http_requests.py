@@ -174,8 +174,13 @@ class RequestTemplate:
         _check_request_count(math.prod(map(len, choices.values())), requests_max)
         return list(product(*choices.values()))
 
-    def build(self, conditions: Sequence[Condition]) -> Request:
-        """Build the first request for one entry of `plan`. Raises httpx2.InvalidURL."""
+    def build(self, conditions: Sequence[Condition], *, widen: bool = False) -> Request:
+        """Build the first request for one entry of `plan`. Raises httpx2.InvalidURL.
+
+        Args:
+            widen: Whether to avoid `N'…'`, which not every ArcGIS server takes. The request may
+                then select more rows.
+        """
         values = self.get_placeholder_values(conditions)
         path = _PLACEHOLDER.sub(lambda match: quote(_to_text(values[match[1]]), ""), self._path)
         query = [(name, _fill(value, values)) for name, value in self._query]
@@ -183,7 +188,9 @@ class RequestTemplate:
         request = Request(url, _fill(self._body, values))
         filters = [c for c in conditions if c.operator != "in" or c.field.name not in values]
         fixed = dict(query) if request.body is None else request.body
-        return request.with_parameters(self._write_filters(filters, fixed)) if filters else request
+        if not filters:
+            return request
+        return request.with_parameters(self._write_filters(filters, fixed, widen=widen))
 
     def get_placeholder_values(self, conditions: Sequence[Condition]) -> dict[str, Any]:
         """Return the value of each placeholder, for one entry of `plan`."""
@@ -231,7 +238,7 @@ class RequestTemplate:
         return not may_escape and not _UNSAFE_TEXT.search(text)
 
     def _write_filters(
-        self, conditions: Sequence[Condition], fixed: Mapping[str, Any]
+        self, conditions: Sequence[Condition], fixed: Mapping[str, Any], *, widen: bool
     ) -> Parameters:
         terms = []
         for source_field, operator, value in conditions:
@@ -249,8 +256,12 @@ class RequestTemplate:
         if self._syntax == "json":
             return [(parameter, {name: condition.value for name, condition in terms})]
         parts = [f"({fixed[parameter]})"] if fixed.get(parameter) else []
-        parts += [_write_comparison(self._syntax, name, condition) for name, condition in terms]
-        return [(parameter, " and ".join(parts))]
+        for name, condition in terms:
+            if widen and any(_needs_prefix(self._syntax, each) for each in condition.operands):
+                parts += _write_patterns(name, condition.operands)
+            else:
+                parts.append(_write_comparison(self._syntax, name, condition))
+        return [(parameter, " and ".join(parts) or "1=1")]
 
 
 def add_spellings(
@@ -305,7 +316,8 @@ def _write_comparison(syntax: str, name: str, condition: Condition) -> str:
     def write_literal(value: object) -> str:
         text = _to_text(value)
         if kind == "text" or (syntax == "soql" and kind in ("date", "timestamp")):
-            return "'" + text.replace("'", "''") + "'"
+            prefix = "N" if _needs_prefix(syntax, text) else ""
+            return prefix + "'" + text.replace("'", "''") + "'"
         if syntax == "arcgis" and kind in ("date", "timestamp"):
             return f"{kind.upper()} '{text.replace('T', ' ').removesuffix('+00:00')}'"
         return text
@@ -314,6 +326,23 @@ def _write_comparison(syntax: str, name: str, condition: Condition) -> str:
         return f"{name} in ({','.join(map(write_literal, condition.value))})"
     operator = _ODATA_OPERATORS[condition.operator] if syntax == "odata" else condition.operator
     return f"{name} {operator} {write_literal(condition.value)}"
+
+
+def _needs_prefix(syntax: str, value: object) -> bool:
+    """Return whether a literal must be written as `N'…'`.
+
+    Otherwise, the SQL Server behind an ArcGIS layer silently replaces the characters that its code
+    page lacks, and finds no row.
+    """
+    return syntax == "arcgis" and isinstance(value, str) and not value.isascii()
+
+
+def _write_patterns(name: str, values: Sequence[str]) -> list[str]:
+    """Write a condition in ASCII that each value satisfies, or none if it would match all rows."""
+    patterns = dict.fromkeys(re.sub("[^0-9A-Za-z]+", "%", value) for value in values)
+    if "%" in patterns:
+        return []
+    return ["(" + " or ".join(f"{name} like '{pattern}'" for pattern in patterns) + ")"]
 
 
 def _write_postgrest(condition: Condition) -> str:

@@ -1,6 +1,7 @@
 """Follows the pages of an HTTP source, and checks that no row is missing or repeated."""
 
 import hashlib
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import compress
@@ -18,6 +19,11 @@ PAGES_MAX, ROWS_MAX = 1_000, 1_000_000
 JsonObject = dict[str, Any]
 
 _CHANGED = "the collection changed between two pages, or its order is not stable"
+
+_LINK_PARAMETER = re.compile(
+    r'[\s;]*;\s*+([^\s=;,"]++)(?:\s*+=\s*+(?:"((?:[^"\\]|\\.)*+)"|([^\s;,"]*+)))?'
+)
+_LINK = re.compile(rf"<([^>]*+)>((?:{_LINK_PARAMETER.pattern})*+)[\s;]*+(?:,[\s,]*+|\Z)")
 
 
 class IncompleteResponse(Exception):
@@ -187,6 +193,36 @@ class Paginator:
             raise IncompleteResponse(
                 f"the last response has {len(last.rows)} rows, like a full page"
             )
+
+
+def find_next_link(header: str, url: httpx2.URL) -> str | None:
+    """Return the target of the relation `next` in a `Link` header (RFC 8288 §3), if there is one.
+
+    The parser of httpx2 cuts a target at a semicolon, and reads several relations as one.
+
+    Args:
+        header: The values of all such headers, joined by commas.
+        url: The URL of the request.
+
+    Raises:
+        IncompleteResponse: The header is malformed, and may name a next page.
+        httpx2.InvalidURL: An anchor is invalid.
+    """
+    rest = header.lstrip(" \t,")
+    while link := _LINK.match(rest):
+        parameters: dict[str, str] = {}
+        for name, quoted, token in _LINK_PARAMETER.findall(link[2]):
+            # Only the first occurrence counts. Some APIs use single quotes.
+            parameters.setdefault(name.lower(), re.sub(r"\\(.)", r"\1", quoted) or token.strip("'"))
+        if "next" in parameters.get("rel", "").lower().split():
+            # An anchor can make it the link of another resource, or of a part of this one.
+            context = url.join(parameters.get("anchor", ""))
+            if context.path == url.path and not context.fragment:
+                return link[1]
+        rest = rest[link.end() :]
+    if rest and re.search(r"\bnext\b", header, re.IGNORECASE):
+        raise IncompleteResponse("the Link header is malformed")
+    return None
 
 
 def _digest(text: str) -> bytes:

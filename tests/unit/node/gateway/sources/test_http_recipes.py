@@ -50,12 +50,12 @@ def load_recipe(heading: str, origin: str, **settings: Any) -> Source:
     return source
 
 
-def select(where: str) -> list[dict[str, Any]]:
+def select(where: str, people: list[dict[str, Any]] = PEOPLE) -> list[dict[str, Any]]:
     """Evaluate an SQL condition, as the APIs that take one do."""
     columns = "value ->> 'id' AS id, value ->> 'code' AS code"
     with closing(sqlite3.connect(":memory:")) as database:
         statement = f"SELECT * FROM (SELECT {columns} FROM json_each(?)) WHERE {where}"
-        rows = database.execute(statement, [json.dumps(PEOPLE)])
+        rows = database.execute(statement, [json.dumps(people)])
         return [{"id": number, "code": code} for number, code in rows]
 
 
@@ -129,6 +129,40 @@ def test_collection(api: JsonApi, heading: str, respond: Callable[[Call], object
     with closing(load_recipe(heading, api.url)) as source:
         assert read(source) == as_rows(PEOPLE)
         assert_lookups(source)
+
+
+@pytest.mark.parametrize("is_personal", [False, True])
+@pytest.mark.parametrize(
+    "rejection",
+    [None, Reply({"error": {"code": 400}}), Reply(status=400), Reply(status=500)],
+    ids=["takes-prefix", "error-member", "status-400", "status-500"],
+)
+def test_arcgis_finds_text_in_any_script(
+    api: JsonApi, rejection: Reply | None, is_personal: bool
+) -> None:
+    codes = ["SYN-1", "幸福路", "和平路", "京A12345", "沪A12345", "Łódź [1]", "O'Neil 路", "N'1"]
+    people = [{"id": number, "code": code} for number, code in enumerate(codes)]
+
+    def read_literal(match: re.Match[str]) -> str:
+        """Without the prefix, SQL Server replaces the characters that its code page lacks."""
+        return match[2] if match[1] else match[2].encode("cp1252", "replace").decode("cp1252")
+
+    def respond(call: Call) -> object:
+        literal, where = re.compile(r"(N?)('(?:[^']|'')*')"), call.query["where"]
+        if rejection and any(prefix for prefix, _ in literal.findall(where)):
+            return rejection
+        rows = select(literal.sub(read_literal, where), people)
+        rows = rows[int(call.query.get("resultOffset", 0)) :]
+        page = [{"attributes": row} for row in rows[:3]]
+        return {"features": page, "exceededTransferLimit": len(rows) > 3}
+
+    api.respond = respond
+    fields = [ID, CODE if is_personal else SourceField("code", "text")]
+    with closing(load_recipe("ArcGIS", api.url, sample={"code": "京A12345"})) as source:
+        for row in as_rows(people):
+            assert serve(source, fields, code=row[1]) == [row]
+        assert serve(source, fields, code={"in": codes[:4]}) == as_rows(people[:4])
+        assert serve(source, fields, code="长安街") == []
 
 
 def test_one_record_per_request(api: JsonApi) -> None:

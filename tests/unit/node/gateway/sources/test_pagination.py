@@ -129,3 +129,50 @@ def test_next_link_stays_on_the_origin(api: JsonApi) -> None:
     with pytest.raises(SourceDataError, match="another host"):
         read(api.create_source(pagination="link"))
     assert [call.path for call in api.calls] == ["/people", "/second"]
+
+
+@pytest.mark.parametrize(
+    ("link", "path", "query"),
+    [
+        ('</more?use=shop;office>; rel="next"', "/more", {"use": "shop;office"}),
+        ("</more;jsessionid=A1?ids=1,2>;rel=next", "/more;jsessionid=A1", {"ids": "1,2"}),
+        ('</more>; rel="last next"', "/more", {}),
+        ('</more> ; Rel = "Next"', "/more", {}),
+        ("</more>; rel='next';", "/more", {}),
+        ('</more>; title="page=2"; crossorigin; rel="next"', "/more", {}),
+        (r'</a>; title="\", </b>; rel=next"; rel=prev,, </more>; rel="n\ext",', "/more", {}),
+        ('</a>; rel=prev; rel=next, </b>; rel="next-archive", </more>; rel=next', "/more", {}),
+        ('</a>; rel=next; anchor="#notes", </more>; rel=next; anchor="/v1/people"', "/more", {}),
+        ('</a>; rel=next; anchor="/other", </more>; rel=next', "/more", {}),
+        ("<?page=2>; rel=next", "/v1/people", {"page": "2"}),
+        ("<../v2/more>; rel=next", "/v2/more", {}),
+    ],
+)
+def test_link_header_is_read_as_rfc_8288_says(
+    api: JsonApi, link: str, path: str, query: dict[str, str]
+) -> None:
+    people = make_people(2)
+    api.reply_with(Reply(people[:1], headers={"Link": link}), people[1:])
+    assert read(api.create_source("/v1/people", pagination="link")) == as_rows(people)
+    assert (api.calls[1].path, api.calls[1].query) == (path, query)
+
+
+def test_next_link_may_be_in_any_of_several_headers(api: JsonApi) -> None:
+    headers = {"Link": "</a>; rel=prev", "link": "</more>; rel=next", "LINK": "</b>; rel=last"}
+    api.reply_with(Reply([], headers=headers), make_people(1))
+    assert read(api.create_source(pagination="link")) == [(1, "SYN-1")]
+    assert api.calls[1].path == "/more"
+
+
+@pytest.mark.parametrize(
+    "link", ["/more; rel=next", '</more>; rel="next', "</a>; rel=prev </more>; rel=next"]
+)
+def test_malformed_next_link_is_not_the_end(api: JsonApi, link: str) -> None:
+    api.reply_with(Reply(make_people(1), headers={"Link": link}))
+    with pytest.raises(SourceDataError, match="Link header is malformed"):
+        read(api.create_source(pagination="link"))
+
+
+def test_malformed_link_of_another_kind_is_ignored(api: JsonApi) -> None:
+    api.reply_with(Reply(make_people(1), headers={"Link": "style.css; rel=preload"}))
+    assert read(api.create_source(pagination="link")) == [(1, "SYN-1")]
