@@ -26,10 +26,13 @@ from node.gateway.sources.base import (
     Row,
     Source,
     SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
     convert_and_filter,
     required_fields,
 )
-from node.gateway.sources.http_probe import Probe, Sample
+from node.gateway.sources.coercion import build_matchers
+from node.gateway.sources.http_probe import Findings, Probe, Sample
 from node.gateway.sources.http_reader import HttpReader, ReaderSettings, RowPage
 from node.gateway.sources.http_rows import JsonRow, list_paths
 from node.gateway.sources.subject_fields import check_numeric_lookups
@@ -107,18 +110,13 @@ class HttpSource(Source):
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """See `Source.check_query`. It runs the probe unless one has passed within a minute."""
         self._reader.plan(self._remove_unreliable_filters(query))
-        present = self._probe.check(
+        findings = self._probe.check(
             query.published,
             timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX),
             force=query.select_all,  # an empty export would replace the consumer's whole copy
         )
         check_numeric_lookups(query, lambda field: field.name in self._probe.numeric)
-        for condition in query.conditions:
-            name = condition.field.name
-            # A secrecy flag that is misspelt or was renamed would be null for everybody.
-            needs_value = name in self._optional or condition.field in self._probe.vanished
-            if condition.tests_null and needs_value and name not in present:
-                raise self._create_absent_error(name, "cannot be tested for null")
+        self._check_absent_values(query, findings)
 
     def select_lookup_conditions(self, query: Query) -> tuple[Condition, ...]:
         """See `Source.select_lookup_conditions`. They include those on placeholders."""
@@ -142,6 +140,7 @@ class HttpSource(Source):
         if naming_conditions(query):
             for _ in pages:
                 pass
+        self._confirm_flags(fields, query, timeout_s)
 
     def stream_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
@@ -155,6 +154,7 @@ class HttpSource(Source):
         if any(page.rows for page in pages):
             raise QueryRefused(_NO_SNAPSHOT)
         yield from self._select(fields, query, [first], deadline_s)
+        self._confirm_flags(fields, query, timeout_s)
 
     def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:
         """See `Source.list_sample_queries`. They select the records that `sample` names."""
@@ -167,7 +167,7 @@ class HttpSource(Source):
 
     def find_untested_fields(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """See `Source.find_untested_fields`. These would be null, or find nobody, in silence."""
-        present = self._probe.check(fields, timeout_s=PROBE_TIMEOUT_S)
+        present = self._probe.check(fields, timeout_s=PROBE_TIMEOUT_S).present
         queries = self._probe.list_queries(fields)
         sampled = {condition.field for query in queries for condition in query.conditions}
         template = self._reader.template
@@ -243,9 +243,7 @@ class HttpSource(Source):
         deadline_s: float,
     ) -> Iterator[Row]:
         reader, columns = self._reader, required_fields(fields, query)
-        for field in self._probe.vanished.intersection(columns):
-            if field.name in self._optional:
-                raise self._create_absent_error(field.name, "has disappeared")
+        self._check_not_vanished(columns)
         raw = (
             [reader.get_raw_value(row, column, page.sent) for column in columns]
             for page in pages
@@ -255,6 +253,59 @@ class HttpSource(Source):
         return convert_and_filter(
             fields, raw, query=query, deadline_s=deadline_s, notations=self.notations
         )
+
+    def _check_absent_values(self, query: Query, findings: Findings) -> None:
+        """Refuse a condition if the test records do not show what an absent value means for it."""
+        for condition, (name, matches) in zip(query.conditions, build_matchers(query), strict=True):
+            is_optional = name in self._optional
+            if condition.tests_null:
+                # A secrecy flag that is misspelt or was renamed would be null for everybody.
+                needs_value = is_optional or condition.field in self._probe.vanished
+                if needs_value and name not in findings.present:
+                    raise self._create_absent_error(name, "cannot be tested for null")
+            elif self._is_flag(condition.field) and matches(False) and name not in findings.false:
+                raise QueryRefused(
+                    f"the source may omit {name} instead of sending false, so this condition could "
+                    f"miss rows; use {name} in (false, null) in the query and the grant's row "
+                    "filter, or ask the provider to add a test record in which it is false"
+                )
+
+    def _is_flag(self, field: SourceField) -> bool:
+        is_placeholder = field.name in self._reader.optional_placeholders
+        return field.type == "boolean" and field.name in self._optional and not is_placeholder
+
+    def _confirm_flags(self, fields: Sequence[SourceField], query: Query, timeout_s: float) -> None:
+        """Fail a finished read unless the API still sends the flags on whose absence it relies.
+
+        An earlier probe cannot show that. The rows do not decide whether this one runs, or its
+        failure would reveal those that the row filter hides.
+        """
+        columns = required_fields(fields, query)
+        # With several subject fields, the provider applies a lookup's conditions after the read.
+        may_be_tested = sum(field.is_subject for field in query.published) > 1
+        reads_flag = any(
+            self._is_flag(field) or (may_be_tested and field.name in self._optional)
+            for field in columns
+        )
+        is_released = query.has_where or query.select_all  # unlike the rows of `sample`
+        if not (reads_flag and is_released) and not any(c.tests_null for c in query.conditions):
+            return
+        published = query.published or self._probe.fields or columns  # an export's query has none
+        try:
+            findings = self._probe.check(
+                published, timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX), force=True
+            )
+        except SourceNotReached as error:  # the read did reach it, and so needs a receipt
+            failure = SourceUnavailable(str(error))
+            vars(failure).update(vars(error))
+            raise failure from None
+        self._check_absent_values(query, findings)
+        self._check_not_vanished(columns)
+
+    def _check_not_vanished(self, columns: Sequence[SourceField]) -> None:
+        for field in self._probe.vanished.intersection(columns):
+            if field.name in self._optional:
+                raise self._create_absent_error(field.name, "has disappeared")
 
     def _create_absent_error(self, field_name: str, problem: str) -> SourceDataError:
         return SourceDataError(

@@ -10,8 +10,8 @@ source with the setting `sample` is served only while a recent probe has passed,
 4. If resident numbers can start with 0, a test record does, or the source declares its `spelling`.
    An API that stores them as numbers might otherwise find everybody except these persons.
 
-A probe runs before each export, and otherwise by the time alone. So its failure never depends on a
-requested person.
+A probe runs before each export, after each read that relies on an absent flag, and otherwise once a
+minute. Neither whether it runs nor its failure depends on a requested person.
 """
 
 import copy
@@ -53,9 +53,16 @@ _PROBE_FAILED = (
 )
 
 
+class Findings(NamedTuple):
+    """The names of the fields that have a value in some test record, and that are false in one."""
+
+    present: frozenset[str]
+    false: frozenset[str]
+
+
 class _Run(NamedTuple):
     fields: frozenset[SourceField]
-    outcome: frozenset[str] | SourceUnavailable | SourceDataError
+    outcome: Findings | SourceUnavailable | SourceDataError
     started_s: float
     finished_s: float
 
@@ -91,6 +98,11 @@ class Probe:
         """Whether the latest probe failed."""
         return self._last is not None and isinstance(self._last.outcome, Exception)
 
+    @property
+    def fields(self) -> tuple[SourceField, ...]:
+        """The fields of the latest probe, sorted by name."""
+        return tuple(sorted(self._last.fields)) if self._last else ()
+
     def list_queries(self, fields: Sequence[SourceField]) -> list[Query]:
         """Return the query for each test record of a dataset with these fields.
 
@@ -124,15 +136,12 @@ class Probe:
 
     def check(
         self, fields: Sequence[SourceField], *, timeout_s: float, force: bool = False
-    ) -> frozenset[str]:
+    ) -> Findings:
         """Run the probe unless a recent one has passed. Concurrent calls share a run.
 
         Args:
             timeout_s: Applies to each test record separately.
-            force: Whether to run the probe although a recent one has passed.
-
-        Returns:
-            The names of the fields that have a value in some test record.
+            force: Whether only a probe that starts after this call may pass.
 
         Raises:
             SourceUnavailable: The source is down or timed out.
@@ -144,11 +153,12 @@ class Probe:
             run = self._last
             if run is None or run.fields != key:
                 return None
-            if run.finished_s > called_s:  # this call has waited for it
-                return run
-            if force or isinstance(run.outcome, Exception):
-                return None
-            return run if called_s < run.started_s + PROBE_VALID_S else None
+            has_waited = run.finished_s > called_s
+            if isinstance(run.outcome, Exception):
+                return run if has_waited else None
+            if force:
+                return run if run.started_s > called_s else None
+            return run if has_waited or called_s < run.started_s + PROBE_VALID_S else None
 
         run = get_valid_run()
         if run is None:
@@ -259,11 +269,9 @@ class Probe:
             key, self._examine_values(fields, list(pages.values())), started_s, time.monotonic()
         )
 
-    def _examine_values(
-        self, fields: Sequence[SourceField], pages: Sequence[RowPage]
-    ) -> frozenset[str]:
+    def _examine_values(self, fields: Sequence[SourceField], pages: Sequence[RowPage]) -> Findings:
         reader = self._reader
-        present = set()
+        present, false = set(), set()
         rows = [(row, page.sent) for page in pages for row in page.rows]
         for field in fields:
             for row, sent in rows:
@@ -272,17 +280,20 @@ class Probe:
                     if value is None:
                         continue
                     present.add(field.name)
+                    if value is False:
+                        false.add(field.name)
                     raw = reader.get_raw_value(row, field, sent)
                     if type(raw) in (int, Decimal):
                         self.numeric.add(field.name)
                     if field.type == "date" and value != raw:
                         self._reformatted.add(field.name)
-                    break
+                    if value is not True:  # a later record may be false
+                        break
         if all(self._samples):  # the rows of a first page come and go
             absent = {field for field in fields if field.name not in present}
             self._ever_present |= set(fields) - absent
             self.vanished = frozenset(absent & self._ever_present)
-        return frozenset(present)
+        return Findings(frozenset(present), frozenset(false))
 
     def _check_filter(self, query: Query, page: RowPage, timeout_s: float) -> None:
         """Check rule 2. Other persons' rows do not prove it broken: they may be her household."""

@@ -28,7 +28,7 @@ _MISSING = object()
 
 
 class WrongStructure(KeyError):
-    """A column's path leads through a value of another structure, so it may not be absent."""
+    """A column's path is ambiguous or leads through another structure, so it may not be absent."""
 
 
 class JsonRow(NamedTuple):
@@ -115,13 +115,23 @@ def _resolve(value: Any, path: str) -> object:
         value = {str(index): item for index, item in enumerate(value)}
     if not isinstance(value, dict):
         raise WrongStructure(path)
-    if path in value:
-        return value[path]
-    names = [head] if head in value else find_similar_names(head, list(value))
-    if len(names) != 1:
-        raise WrongStructure(path) if names else KeyError(path)
-    child = value[names[0]]
-    return _resolve(child, rest) if rest else child
+    if path in value or not rest or (head not in value and find_similar_names(path, list(value))):
+        return _get_member(value, path)
+    return _resolve(_get_member(value, head), rest)
+
+
+def _get_member(members: JsonObject, name: str) -> object:
+    """Return the member with this name, or else the only one whose name differs in case."""
+    value = members.get(name)
+    if value is not None and value is not False:
+        return value
+    similar = [members[each] for each in find_similar_names(name, list(members))]
+    if not similar:
+        raise KeyError(name)
+    # `"protected": null` must not hide `"Protected": true`.
+    if len(similar) > 1 and (name not in members or any(each != value for each in similar)):
+        raise WrongStructure(name)
+    return similar[0]
 
 
 def list_paths(row: JsonObject, prefix: str = "") -> Iterator[str]:

@@ -174,6 +174,25 @@ def test_recipe_serves_lists_and_leaves_out_protected_persons(run_with: Runner) 
 
 
 @pytest.mark.slow
+def test_absent_flag_is_neither_false_nor_believed_after_a_renaming(
+    api: JsonApi, run_with: Runner
+) -> None:
+    async def scenario(city: Departments) -> None:
+        await city.publish(PERSONS)
+        by_null = await city.grant(PERSONS, row_filter=UNPROTECTED)
+        false = [{"field": "protected", "values": ["false"]}]
+        by_false = await city.grant(PERSONS, row_filter=false)
+        assert await city.where(by_false, "name", bsn=register.MOTHER) == "query-refused"
+        assert await city.where(by_null, "name", bsn=register.MOTHER) == ["Ada Example"]
+        respond = api.respond
+        api.respond = lambda call: json.dumps(respond(call)).replace("geheim", "secret").encode()
+        assert await city.where(by_null, "name", bsn=register.PROTECTED) == "source-invalid-data"
+        assert await city.count_entries(register.PROTECTED) == 1
+
+    run_with(RECIPE, scenario)
+
+
+@pytest.mark.slow
 def test_recipe_gives_children_entries(run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         offer = json.loads(CHILDREN)

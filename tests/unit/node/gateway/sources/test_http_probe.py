@@ -1,6 +1,7 @@
 """`http_probe`: an API is served only while it finds its test records."""
 
 import json
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,9 +11,14 @@ from typing import Any
 import pytest
 from support.json_api import CODE, ID, Call, JsonApi, Reply, json_api, make_people, serve
 
-from contracts.catalogue import Query, QueryRefused, SourceField
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources import http_probe
-from node.gateway.sources.base import SourceDataError, SourceUnavailable
+from node.gateway.sources.base import (
+    Source,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+)
 
 FIELDS = [ID, CODE]
 SETTINGS: dict[str, Any] = {"filters": {"code": ["="]}, "sample": {"code": "SYN-1"}}
@@ -275,3 +281,133 @@ def test_no_probe_is_sent_while_the_api_has_asked_to_wait(
     assert len(api.calls) == 1
     monkeypatch.setattr("node.gateway.sources.http_probe.RATE_LIMIT_PAUSE_S_MAX", 0)
     assert source.sample([ID]) == {}
+
+
+SECRET = SourceField("secret", "boolean")
+FLAGGED = [CODE, SECRET]
+
+
+@pytest.fixture
+def flagged(api: JsonApi, people: People) -> Source:
+    """A source whose flag is true or absent. Only SYN-3 is unprotected."""
+    people[0]["secret"] = people[1]["secret"] = True
+    source = api.create_source(**SETTINGS, optional=["secret"])
+    assert source.sample(FLAGGED) == {}
+    api.calls.clear()
+    return source
+
+
+def rename_flag(people: People) -> None:
+    for person in people[:2]:
+        person["renamed"] = person.pop("secret")
+
+
+@pytest.mark.parametrize("code", ["SYN-2", "SYN-9"])
+@pytest.mark.parametrize("where", [{"secret": None}, {"secret": {"in": [False, None]}}, {}])
+def test_renamed_flag_fails_the_next_read_whoever_is_requested(
+    flagged: Source, people: People, code: str, where: dict[str, Any]
+) -> None:
+    rename_flag(people)
+    with pytest.raises(SourceDataError, match="no test record has a value at secret"):
+        serve(flagged, FLAGGED, code=code, **where)
+
+
+@pytest.mark.parametrize("has_second_subject", [False, True])
+def test_renamed_text_flag_fails_the_next_read(
+    api: JsonApi, people: People, has_second_subject: bool
+) -> None:
+    people[0]["secret"] = people[1]["secret"] = 7
+    source = api.create_source(**SETTINGS, optional=["secret"])
+    fields, where = [CODE, SourceField("secret", "text")], {"secret": None}
+    if has_second_subject:  # the provider then applies the row filter after the read
+        fields, where = [*fields, CODE._replace(name="id")], {}
+    assert serve(source, fields, code="SYN-3", **where)
+    rename_flag(people)
+    with pytest.raises(SourceDataError, match="no test record has a value at secret"):
+        serve(source, fields, code="SYN-2", **where)
+
+
+def test_flag_that_is_renamed_after_the_check_fails_an_export(api: JsonApi, people: People) -> None:
+    people[0]["secret"] = people[1]["secret"] = True
+    api.reply_with(people)
+    source = api.create_source(sample={}, optional=["secret"])
+    conditions = (Condition(SECRET, "=", None),)
+    source.check_query(Query(conditions, select_all=True, published=(ID, SECRET)), timeout_s=30)
+    query = Query(conditions, select_all=True)
+    assert list(source.stream_snapshot(fields=[ID], query=query, timeout_s=30)) == [(3,)]
+    rename_flag(people)
+    with pytest.raises(SourceDataError, match="secret cannot be tested for null"):
+        list(source.stream_snapshot(fields=[ID], query=query, timeout_s=30))
+
+
+def test_reads_share_only_a_probe_that_started_after_them(
+    api: JsonApi, flagged: Source, people: People, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_probing, waiting, readers = threading.Event(), threading.Semaphore(0), 6
+    lock, respond = threading.Lock(), api.respond
+
+    class ObservedLock:
+        def __enter__(self) -> None:
+            waiting.release()
+            lock.acquire()
+
+        def __exit__(self, *_: object) -> None:
+            lock.release()
+
+    def delay_first_probe(call: Call) -> object:
+        response = json.dumps(respond(call)).encode()
+        if call.query["code"] == "SYN-1" and not is_probing.is_set():
+            rename_flag(people)
+            is_probing.set()
+            assert all(waiting.acquire(timeout=30) for _ in range(1 + readers))
+        return response
+
+    monkeypatch.setattr(vars(flagged)["_probe"], "_lock", ObservedLock())
+    api.respond = delay_first_probe
+    with ThreadPoolExecutor(1 + readers) as pool:
+        early = pool.submit(serve, flagged, FLAGGED, code="SYN-3", secret=None)
+        assert is_probing.wait(30)
+        late = [
+            pool.submit(serve, flagged, FLAGGED, code="SYN-2", secret=None) for _ in range(readers)
+        ]
+        assert early.result() == [("SYN-3", None)]
+        assert all(isinstance(each.exception(), SourceDataError) for each in late)
+    assert [call.query["code"] for call in api.calls].count("SYN-1") == 2
+
+
+def test_outage_after_the_read_does_not_pass_for_an_unread_source(
+    api: JsonApi, flagged: Source
+) -> None:
+    def close_port(_: Call) -> object:
+        api.shutdown()
+        api.socket.close()
+        return []
+
+    api.respond = close_port
+    with pytest.raises(SourceUnavailable) as raised:
+        serve(flagged, FLAGGED, code="SYN-3", secret=None)
+    assert not isinstance(raised.value, SourceNotReached)  # which would leave no receipt
+
+
+@pytest.mark.parametrize("test", [False, {"in": [False, True]}, {"<": True}, {"<=": False}])
+def test_false_needs_a_test_record_that_is_explicitly_false(
+    api: JsonApi, flagged: Source, people: People, test: object
+) -> None:
+    with pytest.raises(QueryRefused, match=r"secret in \(false, null\)"):
+        serve(flagged, FLAGGED, code="SYN-3", secret=test)
+    assert api.calls == []
+    assert serve(flagged, FLAGGED, code="SYN-2", secret=True) == [("SYN-2", True)]
+    people[1]["secret"] = people[2]["secret"] = False
+    samples = [{"code": "SYN-1"}, {"code": "SYN-2"}]
+    source = api.create_source(**SETTINGS | {"sample": samples}, optional=["secret"])
+    assert serve(source, FLAGGED, code="SYN-3", secret=test) == [("SYN-3", False)]
+
+
+@pytest.mark.parametrize("column", ["secret", "flags.secret"])
+def test_flag_in_another_case_is_not_null(api: JsonApi, people: People, column: str) -> None:
+    people[0][column] = people[1][column.title()] = True
+    source = api.create_source(**SETTINGS, columns={"secret": column}, optional=["secret"])
+    assert serve(source, FLAGGED, code="SYN-2", secret=None) == []
+    for people[1][column] in (None, False):
+        with pytest.raises(SourceDataError, match="differ only in case"):
+            serve(source, FLAGGED, code="SYN-2", secret={"in": [False, None]})
