@@ -1,6 +1,7 @@
 """`concordat exchange`: request data under a grant, and find past exchanges."""
 
 import json
+import re
 from typing import Any
 
 import click
@@ -239,12 +240,22 @@ def _convert_conditions(client: Client, dataset: str, conditions: dict[str, str]
         dataset = f"{grant['provider']}/{grant['dataset']}"
     description = client.get(f"/v1/datasets/{dataset}/description")
     types = {field["name"]: field["type"] for field in description["fields"]}
+    # Values often come from data, so only a field's name or an "or" shows a second condition.
+    names = "|".join(map(re.escape, types))
+    ambiguous = re.compile(
+        rf"""(?a:\b)({names})(\s*!?[=<>]|\s+in\s*\()|\s(or|OR)\s|\|\||\A["'“].*["'”]\Z"""
+    )
 
     def convert(name: str, value: str) -> Any:
         if value in NULL_KEYWORDS:
             return None
         if value in (f'"{keyword}"' for keyword in NULL_KEYWORDS):
             return value.strip('"')
+        if ambiguous.search(value):
+            raise click.UsageError(
+                f"--where takes one value of {name}, without quotes: repeat --where for each "
+                "condition, and use --query for alternatives or if the value is meant literally"
+            )
         if types.get(name) == "integer" and INTEGER.fullmatch(value):
             return int(value)
         if types.get(name) == "boolean":

@@ -13,8 +13,10 @@ evaluation terminates, and the limits below keep it fast.
 A request for deferred disclosure always goes to a steward.
 """
 
+import json
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from importlib.metadata import version
@@ -23,7 +25,7 @@ from typing import Any, Literal
 import cedarpy
 
 from contracts.calendars import DAY_MS
-from contracts.catalogue import Dataset
+from contracts.catalogue import Dataset, SourceField, canonicalize
 from contracts.grants import GrantRequest
 from contracts.policies import POLICY_BYTES_MAX
 from ledger.codec import find_deceptive_text_error, text_error
@@ -99,6 +101,33 @@ def find_policy_errors(text: str) -> list[str]:
         _add_location(str(getattr(error, "error", error)), statements) for error in result.errors
     ]
     return errors or ["the policy does not match the schema"]
+
+
+def find_timestamp_errors(text: str, dataset: Dataset) -> list[str]:
+    """Return an error for each timestamp in a valid policy that no row filter can contain.
+
+    Policies compare conditions as text, and a row filter has its timestamps in canonical form. So a
+    `forbid` that names a date alone would never apply.
+    """
+    types = dict(dataset.fields)
+    errors = []
+
+    def check_record(node: dict[str, Any]) -> dict[str, Any]:
+        match node:
+            case {"field": {"Value": str(name)}, "values": {"Set": list(operands)}}:
+                values = [each.get("Value") for each in operands if types.get(name) == "timestamp"]
+                for value in values:
+                    with suppress(ValueError):  # such as "null"
+                        canonical = canonicalize(SourceField(name, "timestamp"), str(value))
+                        if canonical != value:
+                            errors.append(
+                                f'{name} is a timestamp, so no row filter has the value "{value}"; '
+                                f'write "{canonical}", or another time in that form'
+                            )
+        return node
+
+    json.loads(cedarpy.policies_to_json_str(text), object_hook=check_record)
+    return errors
 
 
 _STRING_OR_COMMENT = r'"(?:[^"\\]|\\.)*+"?|//[^\n\r]*'

@@ -74,6 +74,15 @@ ROW_FILTER_ERRORS = {
         "write %(field)s in (A, B) for several values, or put a value that contains a comma in "
         "double quotes"
     ),
+    "ambiguous": (
+        "the value of %(field)s looks like more than one plain value. Enter each condition "
+        "separately, write alternatives as %(field)s in (A, B), or put the value in straight "
+        "double quotes if it is meant literally"
+    ),
+    "whole-day": (
+        "%(field)s is a timestamp, so a date alone would mean midnight. Give a time, or write the "
+        "day as a range: %(field)s >= %(day)s and %(field)s < %(next_day)s, as two conditions"
+    ),
     "too-large": (
         "use at most %(conditions)s conditions with %(values)s values each, and %(size)s bytes of "
         "values in total"
@@ -268,13 +277,23 @@ _CONDITION = re.compile(
     r"(?:\s*(?P<operator><=|>=|[=<>])(?![=<>])(?P<value>.+)|\s+in\s*\((?P<values>.+)\)\s*)"
 )
 _OPERAND = re.compile(r' *+(?:"(?P<quoted>(?:[^"]|"")*)"|(?!")(?P<bare>[^,\r]*)),')
+_AMBIGUOUS_VALUE = re.compile(
+    r"""
+    \w\s*(?:!?[=<>]|[＝＜＞≠≤≥]) | \bin\s*\(                      # another condition
+    | \s(?:and|or|[&和与及])(?!\S) | \b(?:and|or)\s | .[且或]  # a conjunction
+    | && | [|;；，、]                                             # a separator
+    | " | \A['`‘“„«「『＂(\[（].*['`’”“»」』＂)\]）]\Z              # other quotes, or brackets
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+"""Finds what suggests that an unquoted value is not meant literally. It would match no row."""
 
 
 def parse_row_condition(text: str) -> RowCondition:
     """Parse `district=Hill`, `born>=2000-01-01` or `district in (Hill, "Lake, East")`.
 
-    Values are quoted as in CSV (RFC 4180 §2) where necessary. Their types are not checked.
-    `null` without quotes is null.
+    Values are quoted as in CSV (RFC 4180 §2) if they have a comma, or could be taken for several
+    values or conditions. Their types are not checked. `null` without quotes is null.
 
     Raises:
         InvalidRowFilter: The text has another form.
@@ -285,7 +304,7 @@ def parse_row_condition(text: str) -> RowCondition:
     operands = "" if match is None else (match["value"] or match["values"]).strip()
     if match is None or not operands:
         raise InvalidRowFilter("syntax")
-    values = _split_operands(operands)
+    values = _split_operands(match["field"], operands)
     if match["operator"] and len(values) > 1:
         raise InvalidRowFilter("several-values", field=match["field"])
     if len(values) > ROW_VALUES_MAX:
@@ -294,18 +313,21 @@ def parse_row_condition(text: str) -> RowCondition:
     return RowCondition(match["field"], operator, tuple(values))
 
 
-def _split_operands(text: str) -> list[str | None]:
+def _split_operands(field: str, text: str) -> list[str | None]:
     # The `csv` module of Python 3.11 does not tell whether a value was quoted.
     values: list[str | None] = []
     rest = f"{text},"
     while rest:
         match = _OPERAND.match(rest)
         if match is None:
-            raise InvalidRowFilter("syntax")
+            is_closed = rest.count('"') % 2 == 0  # so something follows the quoted value
+            raise InvalidRowFilter("ambiguous" if is_closed else "syntax", field=field)
         if match["quoted"] is not None:
             values.append(match["quoted"].replace('""', '"'))
+        elif _AMBIGUOUS_VALUE.search(bare := match["bare"].strip()):
+            raise InvalidRowFilter("ambiguous", field=field)
         else:
-            values.append(None if match["bare"].strip() in NULL_KEYWORDS else match["bare"])
+            values.append(None if bare in NULL_KEYWORDS else bare)
         rest = rest[match.end() :]
     return values
 
@@ -316,7 +338,8 @@ def format_row_filter(row_filter: Iterable[RowCondition]) -> str:
     def quote(text: str | None) -> str:
         if text is None:
             return "null"
-        if re.fullmatch(r"[\w.:+-]+", text) and text not in NULL_KEYWORDS:
+        is_plain = re.fullmatch(r"[\w.:+-]+", text) and not _AMBIGUOUS_VALUE.search(text)
+        if is_plain and text not in NULL_KEYWORDS:
             return text
         return '"' + text.replace('"', '""') + '"'
 

@@ -1,5 +1,8 @@
 """Validates the query of an exchange request, in the same way at the consumer and the provider."""
 
+import json
+
+from common.conditions import check_dates
 from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import (
@@ -14,6 +17,7 @@ from contracts.catalogue import (
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.resident_number import get_patterns, get_resident_number
+from contracts.row_filters import InvalidRowFilter, RowCondition
 from contracts.state import View
 
 
@@ -38,6 +42,8 @@ def parse_request_query(
     fields = source_fields(dataset, get_patterns(view))
     filterable = [field for field in fields if field.name in filterable_names]
     query = parse_query(request.query, filterable, published=fields)
+    if any(condition.field.type == "timestamp" for condition in query.conditions):
+        _check_dates(request.query, query, dataset)
     for condition in naming_conditions(query):
         _check_identifiers(view, condition)
     _check_combination(grant, dataset, query)
@@ -48,6 +54,21 @@ def parse_request_query(
             '{"all": true} for the whole dataset'
         )
     return query
+
+
+def _check_dates(text: bytes, query: Query, dataset: Dataset) -> None:
+    """Apply `check_dates` to the operands as they were written, which `query` no longer has."""
+    content = json.loads(text)
+    written = []
+    for field, operator, _ in query.conditions:
+        operand = content["since"] if query.select_all else content["where"][field.name]
+        value = operand[operator] if isinstance(operand, dict) else operand
+        values = tuple(value) if operator == "in" else (value,)
+        written.append(RowCondition(field.name, operator, values))
+    try:
+        check_dates(written, dataset)
+    except InvalidRowFilter as error:
+        raise QueryRefused(str(error)) from None
 
 
 def _check_combination(grant: Grant, dataset: Dataset, query: Query) -> None:

@@ -11,6 +11,7 @@ from functools import partial
 
 import msgspec
 
+from common.conditions import check_dates
 from contracts import grants as contract
 from contracts.access_modes import default_modes
 from contracts.catalogue import FIELDS_MAX, Dataset, get_dataset
@@ -216,12 +217,22 @@ def build_grant_request(
 def _convert_row_filter(
     conditions: Sequence[RowFilterCondition] | None, dataset: Dataset | None
 ) -> RowFilter:
-    """Return the canonical filter. An invalid one is left as it is, for the contract to refuse."""
+    """Return the canonical filter. An invalid one is left as it is, for the contract to refuse.
+
+    Raises:
+        Problem: A date stands where a time is needed, which the canonical form would conceal.
+    """
     row_filter = tuple(
         RowCondition(each.field, each.operator, tuple(each.values)) for each in conditions or ()
     )
+    if dataset is None:
+        return row_filter
     try:
-        return row_filter if dataset is None else normalize_row_filter(row_filter, dataset)
+        check_dates(row_filter, dataset)
+    except InvalidRowFilter as error:
+        raise Problem("refused", str(error), code="invalid-row-filter") from None
+    try:
+        return normalize_row_filter(row_filter, dataset)
     except InvalidRowFilter:
         return row_filter
 

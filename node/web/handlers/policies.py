@@ -1,6 +1,6 @@
 """Publishes and simulates policies. `node.gateway.policies` applies them to new grant requests."""
 
-from common.cedar import evaluate_policy, find_policy_errors
+from common.cedar import evaluate_policy, find_policy_errors, find_timestamp_errors
 from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
@@ -26,7 +26,7 @@ async def publish_policy(
     options: WriteOptions,
 ) -> WriteResult | DryRunResult:
     """Publish the policy that decides pending and future requests for this department's dataset."""
-    _validate(payload)
+    _validate(department, name, payload)
     body = contract.PolicyPublish(name)
     document = payload.policy.encode()
     return await write(
@@ -38,7 +38,7 @@ def simulate_policy(
     department: DepartmentContext, token: Token, name: str, payload: PolicyBody
 ) -> list[PolicySimulationResult]:
     """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
-    _validate(payload)
+    _validate(department, name, payload)
     publisher = department.name
     check_scope(token, f"{publisher}/{name}")
     with open_snapshot(department) as view:
@@ -68,7 +68,10 @@ def simulate_policy(
     return results
 
 
-def _validate(payload: PolicyBody) -> None:
+def _validate(department: DepartmentContext, name: str, payload: PolicyBody) -> None:
     errors = find_policy_errors(payload.policy)
+    dataset = get_dataset(department.node.view(), department.name, name)
+    if not errors and dataset is not None:
+        errors = find_timestamp_errors(payload.policy, dataset)
     if errors:
         raise Problem("invalid-request", "; ".join(errors)[:2_000])

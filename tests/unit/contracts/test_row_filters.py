@@ -62,6 +62,7 @@ def dataset() -> Dataset:
     ("conditions", "canonical"),
     [
         (["insured=true", "district=Hill"], "district = Hill and insured = true"),
+        (["district in (Hill , Lake )"], "district in (Hill, Lake)"),
         (["insured=NULL"], "insured = null"),
         (["insured in (null , false)"], "insured in (false, null)"),
         (["insured in (false, null)", "insured in (true, null)"], "insured = null"),
@@ -232,3 +233,37 @@ def test_null_test_makes_no_query_a_lookup(
     for key, mode in (({}, "search"), ({"person": "A"}, "lookup")):
         text = json.dumps({"where": {"age": operand, **key}}).encode()
         assert classify_query(parse_query(text, fields, published=fields)) == mode
+
+
+AMBIGUOUS_VALUES = [
+    *(f"Hill{joint}insured = true" for joint in (" and ", " AND ", " or ", "&&", ";", ", ", " ")),
+    *(f"东区{joint}insured=true" for joint in ("且", " 并且 ", "，", "；", "和")),
+    *("Hill or Lake", "Hill and insured", "Hill and", "Hill || Lake", "Hill & Lake", "Hill;"),
+    *("东区或西区", "东区、西区", "东区，西区", "东区 和 西区", "Hill age in (1)", "Hill age≥1"),
+    *("'Hill'", "“Hill”", "‘Hill’", "「东区」", "(Hill)", 'Hill"', "in (Hill)"),
+]
+
+
+@pytest.mark.parametrize("value", AMBIGUOUS_VALUES)
+def test_value_that_looks_like_more_than_a_value_needs_quotes(value: str) -> None:
+    for text in (f"district = {value}", f"district in (Port, {value})"):
+        with pytest.raises(InvalidRowFilter, match=r"each condition separately.*double quotes"):
+            parse_row_condition(text)
+    condition = RowCondition("district", "=", (value,))
+    assert parse_row_condition(format_row_filter([condition])) == condition
+
+
+@pytest.mark.parametrize(
+    "text", ['district = "Hill" and name = "Ada"', "district in (Hill) or age in (1, 2)"]
+)
+def test_second_condition_after_a_quote_or_list_is_refused(text: str) -> None:
+    with pytest.raises(InvalidRowFilter, match="each condition separately"):
+        parse_row_condition(text)
+
+
+@pytest.mark.parametrize(
+    "value",
+    ["Sandy Shore", "OR", "R&D", "'s-Hertogenbosch", "Hill (East)", "<18", "且末县", "和平区"],
+)
+def test_ordinary_value_needs_no_quotes(value: str) -> None:
+    assert parse_row_condition(f"district = {value}").values == (value,)

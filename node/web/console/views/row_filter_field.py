@@ -2,6 +2,7 @@
 
 from starlette.datastructures import FormData
 
+from common.conditions import check_dates
 from common.i18n import N_
 from contracts.catalogue import Dataset
 from contracts.row_filters import (
@@ -33,7 +34,9 @@ def parse_row_filter_field(
     lines = [line for line in str(form.get("where", "")).splitlines() if line.strip()]
     validate_characters(("where", line) for line in lines)
     try:
-        row_filter = normalize_row_filter(map(parse_row_condition, lines), dataset)
+        conditions = [parse_row_condition(line) for line in lines]
+        check_dates(conditions, dataset)
+        row_filter = normalize_row_filter(conditions, dataset)
         normalize_row_filter(existing + row_filter, dataset)
     except InvalidRowFilter as error:
         field_errors["where"] = translator(
