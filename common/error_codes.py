@@ -58,8 +58,8 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         ejects="dataset",
     ),
     "source-unavailable": Failure(
-        "The provider's source cannot be reached, or refused the node before the read. It did "
-        "not get the request.",
+        "The provider's source cannot be reached, refused the node before the read, or is a stale "
+        "copy of a file. It did not get the request.",
         "Retry later. The provider's operator can find the cause in the node's log.",
         may_have_run=False,
         ejects="dataset",

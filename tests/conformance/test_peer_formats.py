@@ -68,6 +68,7 @@ PLAIN_ENCODINGS = {
     "web.console.seals: encode(receipt)",
     "web.console.views.my_data_consents: msgpack.encode(decision)",
     "web.handlers.my_data: encode(result.response)",
+    "web.health.siblings: json.encode(histories)",
     "web.http.routes.consents: encode(ConsentTerms(**values))",
     "web.http.routes.records: encode(pairs)",
 }
@@ -158,12 +159,14 @@ def test_json_formats_stay_readable_in_both_directions() -> None:
 
     assert demands == {
         "DrainStatus": ("is_leader exchanges refusal", ""),
+        "Edition": ("digest since_ms", ""),
         "FileCopy": ("path digest", ""),
         "HealthCheck": ("name state text", "failed ok warning"),
         "HealthResponse": (
             "time_ms checks",
             "behind cannot-sign cut-off failed maintenance ok unreachable warning",
         ),
+        "History": ("", ""),
         "VoterReport": ("", "behind cannot-sign cut-off maintenance unreachable"),
         "Request": ("enrolment", ""),
         "Response": ("", "different-keys unexpected-name"),

@@ -101,12 +101,17 @@ def _set_up_department(
     indexer = set_up_usage_index(lifecycle, config, signer, vault, tag_keys)
     access_logs = set_up_access_logs(lifecycle, signer, vault, indexer, tag_keys, issuer_keys)
     consent = set_up_consent(lifecycle, signer, vault, issuer_keys)
+    tokens = TokenStore(config.base / config.node.tokens)
+    spool = config.path(config.node.spool)
+    comparison = SiblingComparison(node, signer.department, tokens, sources, spool)
+    lifecycle.add_rpc_handlers({DIGESTS_METHOD: comparison.serve}, department=signer.department)
     provider = set_up_provider(
         lifecycle,
         config,
         signer,
         vault,
         sources,
+        comparison.check_edition,
         tag_keys,
         access_logs.service,
         consent.lookup,
@@ -117,9 +122,6 @@ def _set_up_department(
     bulk_imports = set_up_bulk_imports(lifecycle, config, bulk_signer, vault, provider)
     retention = set_up_retention(lifecycle, signer, vault, indexer, tag_keys, consumer.client)
     approver = set_up_auto_approval(lifecycle, signer)
-    tokens = TokenStore(config.base / config.node.tokens)
-    comparison = SiblingComparison(node, signer.department, tokens, sources)
-    lifecycle.add_rpc_handlers({DIGESTS_METHOD: comparison.serve}, department=signer.department)
     shared.health.add_department(
         signer.department, indexer, retention, consent.fetcher, consumer.client.balancer, comparison
     )

@@ -1,5 +1,6 @@
 """Sets up a department's vault, both sides of its exchanges, and its bulk imports."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
@@ -69,6 +70,7 @@ def set_up_provider(
     signer: RecordSigner,
     vault: Vault,
     sources: SourceRegistry,
+    check_edition: Callable[[str], None],
     tag_keys: TagKeys,
     access_log: AccessLogSource,
     consents: ConsentSource,
@@ -80,6 +82,7 @@ def set_up_provider(
         node=lifecycle.node,
         author=signer,
         sources=sources,
+        check_edition=check_edition,
         vault=vault,
         tag_keys=tag_keys,
         access_log=access_log,

@@ -24,15 +24,32 @@ class LocalFile(NamedTuple):
     table: str | None = None
 
 
+class Reading(NamedTuple):
+    """What a file contained at one time. Times are Unix times.
+
+    Attributes:
+        digest: The digest, or `UNREADABLE`.
+        changed_ms: When the file was last written or renamed, or 0 if that is unknown. Unlike the
+            modification time, `cp -p` and `mv` do not preserve it.
+        checked_ms: When the file had this content.
+    """
+
+    digest: str
+    changed_ms: int
+    checked_ms: int
+
+
 class FileDigest:
     """The cached digest of a file.
 
     Attributes:
         value: The digest, `UNREADABLE`, or None until the current content has been read.
+        reading: The latest result, even if the file has changed since. None before the first.
     """
 
     def __init__(self, file: LocalFile) -> None:
         self.value: str | None = None
+        self.reading: Reading | None = None
         self._file = file
         self._version: object = None
         self._pause_until_s = 0.0
@@ -40,28 +57,34 @@ class FileDigest:
     def refresh(self) -> None:
         """Read the file if it has changed. Blocking."""
         path, table = self._file
+        now_ms = time.time_ns() // 1_000_000
         try:
-            version = _read_version(path)
-            if version == self._version:
-                return
-            self.value = self._version = None
-            started_s = time.monotonic()
-            if started_s < self._pause_until_s:
-                return
-            self.value = _hash_file(path) if table is None else _hash_rows(path, table)
-            self._version = version
-            self._pause_until_s = time.monotonic() + PAUSE_FACTOR * (time.monotonic() - started_s)
+            version, changed_ms = _read_version(path)
+            if version != self._version or self.value is None:
+                self.value = self._version = None
+                started_s = time.monotonic()
+                if started_s < self._pause_until_s:
+                    return
+                self.value = _hash_file(path) if table is None else _hash_rows(path, table)
+                self._version = version
+                ended_s = time.monotonic()
+                self._pause_until_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
         except (OSError, UnicodeError, sqlite3.Error):
-            self.value, self._version = UNREADABLE, None
+            self.value, self._version, changed_ms = UNREADABLE, None, 0
+        self.reading = Reading(self.value, changed_ms, now_ms)
 
 
-def _read_version(path: Path) -> list[int]:
+def _read_version(path: Path) -> tuple[list[int], int]:
+    """Return a value that changes with the file, and `Reading.changed_ms`."""
     status = path.stat()
+    changed_ns = status.st_ctime_ns
     version = [status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino]
     with suppress(OSError):  # SQLite may commit to its write-ahead log alone
         status = Path(f"{path.resolve()}-wal").stat()
         version += [status.st_mtime_ns, status.st_size]
-    return version
+        if status.st_size:  # a reader creates an empty one
+            changed_ns = max(changed_ns, status.st_mtime_ns)
+    return version, changed_ns // 1_000_000
 
 
 def _hash_file(path: Path) -> str:

@@ -255,13 +255,18 @@ class Health:
         yield msgspec.json.encode(response, enc_hook=str)
 
     async def watch_peers(self) -> None:
-        """Poll the voters and the siblings until cancelled."""
+        """Poll the voters until cancelled."""
+        await run_periodically(self._query_voters, interval_s=PEER_POLL_INTERVAL_S)
 
-        async def poll() -> None:
-            await self._query_voters()
-            await asyncio.gather(*(each.compare() for each in self._comparisons))
-
-        await run_periodically(poll, interval_s=PEER_POLL_INTERVAL_S)
+    async def watch_siblings(self) -> None:
+        """Compare each department's files with those of its other nodes until cancelled."""
+        await self._node.wait_until_caught_up()  # or it may not know its siblings
+        await asyncio.gather(
+            *(
+                run_periodically(each.compare, interval_s=PEER_POLL_INTERVAL_S)
+                for each in self._comparisons
+            )
+        )
 
     async def query_peer(self, peer: NodeId) -> HealthResponse | None:
         """Return another node's health, or None unless it responds within `PEER_TIMEOUT_S`."""

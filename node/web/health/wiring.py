@@ -19,6 +19,7 @@ def set_up_health(lifecycle: Lifecycle, issuer_keys: IssuerKeys, outgoing: Outgo
     lifecycle.add_rpc_handlers({HEALTH_METHOD: health.serve}, even_out_of_service=True)
     lifecycle.add_worker(health.run, start_immediately=True)
     lifecycle.add_worker(health.watch_peers, start_immediately=True)
+    lifecycle.add_worker(health.watch_siblings, start_immediately=True)
     lifecycle.add_worker(health.lateness.run, start_immediately=True)
     lifecycle.add_worker(health.source_load.run, start_immediately=True)
     monitor = PublicUrlMonitor(lifecycle.node, health, outgoing)

@@ -276,6 +276,7 @@ def test_pending_revocation_survives_restart_during_outage(
             node=department.node,
             author=department.signer,
             sources=department.sources,
+            check_edition=department.provider._check_edition,
             vault=department.vault,
             spool=department.provider._builder._spool,
             export_spool=department.provider._builder._export_spool,

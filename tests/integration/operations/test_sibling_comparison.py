@@ -72,6 +72,8 @@ async def file_is_configured_and_then_replaced_at_one_node(nodes: Siblings) -> N
     await wait_for_both(nodes, "ok")
     path.write_text("id,name\nP1,New\n")
     await wait_for_both(nodes, "failed", "people.csv")
+    while "does not serve registry/people" not in list_checks(nodes, SECOND)[0].text:
+        await asyncio.sleep(0.02)
 
 
 async def failure_is_reported_while_the_node_serves(nodes: Siblings) -> None:

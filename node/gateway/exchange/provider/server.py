@@ -5,7 +5,7 @@ An `Adapter` supplies what differs between them. It has one step for each of the
 
 1. A request is checked against its grant before anything is done for it (`authorizer`).
 2. It is reserved against the grant's limits, which concurrent requests share (`reservations`).
-3. Its query or call is checked, and its tag key obtained, before it occupies the source.
+3. Its edition and query or call are checked, and its tag key obtained, before it takes a slot.
 4. It waits for a slot of the source, or is shed (`bulkhead`). From then on it cannot be cancelled.
 5. Consents are looked up only then, because even the time that this takes reveals them.
 6. A write is sent only after its receipt is certified (`write_executor`). This replaces 7 and 8.
@@ -18,7 +18,7 @@ not complete, the `ExchangeTable` has the receipt voided.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -111,6 +111,9 @@ class _Part:
 class Provider:
     """The server side of the exchange gateway, for one department.
 
+    Args:
+        check_edition: Raises `RpcError` if this node's copy of a dataset's file may be stale.
+
     Attributes:
         tag_keys: The keys of the department's subject tags.
         revocations: Revocations and suspensions that this node is submitting.
@@ -122,6 +125,7 @@ class Provider:
         node: Node,
         author: RecordSigner,
         sources: SourceRegistry,
+        check_edition: Callable[[str], None],
         vault: Vault,
         spool: Spool,
         export_spool: Spool,
@@ -133,6 +137,7 @@ class Provider:
     ) -> None:
         self._node = node
         self._author = author
+        self._check_edition = check_edition
         self._vault = vault
         self._clock = ReleaseClock(node)
         self._tasks = tasks = TaskSet()
@@ -400,7 +405,7 @@ class Provider:
         try:
             async with AsyncExitStack() as held:
                 with _not_ready_if_unavailable():
-                    # 3. Check the query or call, and get the tag key.
+                    # 3. Check the edition and the query or call, and get the tag key.
                     adapter = await self._open_adapter(preparation, authorized, held)
                     job = await self._builder.create_job(authorized, adapter)
                     # 4. Wait for a slot.
@@ -430,6 +435,7 @@ class Provider:
         self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack
     ) -> Adapter:
         if preparation.call is None:
+            self._check_edition(authorized.dataset.offer.name)
             return await self._builder.create_adapter(authorized)
         call = self._calls.receive(preparation.sender, preparation.call, authorized)
         return await held.enter_async_context(call)
