@@ -208,7 +208,9 @@ def test_file_is_published_by_one_command_or_not_at_all(
     def run(*words: str, answers: str = "") -> Result:
         return CliRunner().invoke(main, ["dataset", *words, *target], input=answers)
 
-    add = ("add", str(file), "--config", str(config))
+    add: tuple[str, ...] = ("add", str(file), "--config", str(config))
+    assert "Pass --encoding" in run(*add, "--yes").output
+    add += ("--encoding", "gb18030")
     assert "Pass --dates" in run(*add, "--yes").output
     dated = (*add, "--yes", "--dates", "day-first")
     assert "--footer-lines 0" in run(*dated).output

@@ -66,7 +66,8 @@ def test_suggested_settings_read_the_rows(
     tmp_path: Path, text: str, encoding: str, rows: list[Any]
 ) -> None:
     (tmp_path / "a.txt").write_bytes(text.encode(encoding))
-    assert propose(tmp_path / "a.txt")[2] == rows
+    given = {"encoding": encoding} if encoding == "gbk" else {}  # too little text to be sure
+    assert propose(tmp_path / "a.txt", **given)[2] == rows
 
 
 def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path) -> None:
@@ -140,5 +141,12 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
 def test_files_of_estonian_public_bodies(
     external_data: Path, name: str, header_lines: int | None, first: tuple[str, str]
 ) -> None:
-    settings, _, rows = propose(external_data / "data" / "estonia-opendata" / "downloads" / name)
+    path = external_data / "data" / "estonia-opendata" / "downloads" / name
+    given = {}
+    if name == "apteegid150220.csv":  # only two words tell its encoding from ISO 8859-4
+        with pytest.raises(AmbiguousSetting) as question:
+            propose(path)
+        given["encoding"] = next(iter(question.value.choices))
+        assert given["encoding"] == "cp1257"
+    settings, _, rows = propose(path, **given)
     assert (settings.get("header_lines"), rows[0][:2]) == (header_lines, first)
