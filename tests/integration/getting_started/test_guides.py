@@ -480,13 +480,11 @@ def test_open_data_portal_gets_public_datasets(dev: DevConsortium, terminal: Ter
     assert "registry/residents" not in catalogue
 
 
-MERGED_CHANGES = """
+CHANGES = """
     INSERT INTO companies VALUES ('0061', '', 'Hill', 10, '2025-01-02');
     UPDATE companies SET name = NULL, changed = '2025-01-02' WHERE number = 'C-004';
-    UPDATE companies SET name = 'within the margin', changed = '2024-12-23' WHERE number = 'C-005';
+    UPDATE companies SET name = 'yesterday', changed = '2024-12-23' WHERE number = 'C-005';
     UPDATE companies SET name = 'in the future', changed = '2204-01-01' WHERE number = 'C-014';
-"""
-MISSED_CHANGES = """
     UPDATE companies SET name = 'null', changed = NULL WHERE number = 'C-006';
     UPDATE companies SET name = 'unmaintained' WHERE number = 'C-007';
     UPDATE companies SET name = 'late commit', changed = '2024-12-22' WHERE number = 'C-008';
@@ -497,7 +495,7 @@ MISSED_CHANGES = """
 """Changes to the companies, whose latest value of `changed` is 2024-12-24."""
 
 
-def test_copy_stays_current_except_for_the_documented_changes(
+def test_copy_equals_the_register_after_every_refresh(
     dev: DevConsortium, terminal: Terminal
 ) -> None:
     terminal.replacements[":8405"] = f":{int(dev.url.rpartition(':')[2]) + 5}"
@@ -513,7 +511,7 @@ def test_copy_stays_current_except_for_the_documented_changes(
     [program] = code_blocks("Keep a copy current", "python", guide="exporting-data.md")
     program = program.replace("tax-office/companies", terminal.variables["GRANT"])
     (terminal.directory / "refresh.py").write_text(program)
-    refresh, replace = page_section("Keep a copy current", guide="exporting-data.md")
+    [refresh] = page_section("Keep a copy current", guide="exporting-data.md")
     [export] = page_section("Export only what has changed", guide="exporting-data.md")
     [warning] = code_blocks("Export only what has changed", "text", guide="exporting-data.md")
 
@@ -529,18 +527,15 @@ def test_copy_stays_current_except_for_the_documented_changes(
         terminal.run(refresh)
         assert not find_differing_keys()
 
-        source.executescript(MERGED_CHANGES + MISSED_CHANGES)
-        assert terminal.run(refresh) == warning
+        source.executescript(CHANGES)
+        assert terminal.run(refresh) == ""
+        assert not find_differing_keys()
         identity, shown = terminal.run(f"{export} 2>&1 >/dev/null").split("\n", 1)
         assert identity.startswith("acting as ") and shown == warning
-        assert find_differing_keys() == set(re.findall(r"C-\d+", MISSED_CHANGES))
-
-        assert terminal.run(replace) == ""
-        assert not find_differing_keys()
 
         source.execute("UPDATE companies SET changed = '2025-01-03' WHERE number = 'C-006'")
-        assert terminal.run(refresh) == ""
-        assert find_differing_keys() == {"C-006"}, "the date in the future hides this change"
+        terminal.run(refresh)
+        assert not find_differing_keys(), "the date in the future hides no later change"
 
 
 def send_write(terminal: Terminal, commands: list[str]) -> str:
