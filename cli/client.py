@@ -19,6 +19,7 @@ from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, tr
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
+from common.text_files import read_pem_file
 from common.time_zones import parse_time_zone
 from common.tokens import InvalidToken, read_token, warn_about_expiry
 
@@ -356,7 +357,7 @@ def resolve_target(target: str | None = None, *, default: str | None = None) -> 
 def find_ca(url: str) -> str | None:
     """Return the certificates in --ca, or else those that were saved for this URL."""
     if (path := click.get_current_context().meta.get("ca")) is not None:
-        return Path(path).read_text(encoding="ascii", errors="ignore")
+        return read_pem_file(Path(path))
     context = contexts.find_for_url(url)
     return None if context is None else context.ca
 

@@ -13,7 +13,7 @@ from cli.output import CommandError, Output, console, error_console, output_opti
 from cli.proof_files import GenesisOption, VotersOption, read_genesis
 from cli.trust_anchor import save_voter_chain
 from common.click_help import SectionedGroup
-from common.text_files import read_text_file
+from common.text_files import read_standard_input, read_text_file
 from common.tokens import read_token
 from ledger.genesis import parse_genesis_file
 
@@ -81,7 +81,7 @@ def login(
 def _prompt_for_token() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Token", hide_input=True, err=True)).strip()
-    if token := sys.stdin.read().strip():
+    if token := read_standard_input().strip():
         return token
     raise CommandError("no token was given", "Pass --token, or send the token to standard input.")
 

@@ -2,10 +2,12 @@
 
 import os
 import ssl
+from pathlib import Path
 
 import httpx2
 
 from common.connection_faults import ConnectionFault, diagnose
+from common.text_files import is_utf16_file, read_pem_file
 
 UNTRUSTED_REMEDY = "Specify your CA certificate as a PEM file, with --ca FILE or SSL_CERT_FILE."
 """The remedy for a certificate that no trusted CA issued."""
@@ -49,8 +51,11 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
     if url.startswith("http:"):
         return False  # plain HTTP needs no CAs, and loading them takes longer than a request
     try:
-        if certificates := _certificates_by_url.get(url):
-            ca_file = os.environ.get("SSL_CERT_FILE") or None
+        certificates = _certificates_by_url.get(url) or ""
+        ca_file = os.environ.get("SSL_CERT_FILE") or None
+        if ca_file and is_utf16_file(Path(ca_file)):
+            certificates, ca_file = read_pem_file(Path(ca_file)) + certificates, None
+        if certificates:
             return ssl.create_default_context(cafile=ca_file, cadata=certificates)
         return httpx2.create_ssl_context()
     except OSError as error:

@@ -2,6 +2,23 @@
 
 import codecs
 
+MARK_BYTES_MAX = len(codecs.BOM_UTF8)
+"""Length of the longest byte order mark that `select_codec` recognizes."""
+
+
+def select_codec(start: bytes) -> str:
+    """Return the codec for a user's text that starts with these bytes. It drops a byte order mark.
+
+    Text is UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell's `>` writes it.
+    """
+    is_utf16 = start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return "utf-16" if is_utf16 else "utf-8-sig"
+
+
+def decode_text(data: bytes) -> str:
+    """Decode a user's text, and keep its line endings. Raises UnicodeDecodeError."""
+    return data.decode(select_codec(data))
+
 
 def normalize_text(data: bytes) -> bytes:
     """Return text as UTF-8 without a byte order mark, with LF line endings and one final LF.
@@ -10,12 +27,10 @@ def normalize_text(data: bytes) -> bytes:
     parser still accepts only one encoding. No format can contain a literal carriage return.
 
     Args:
-        data: UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell's `>` writes it.
-            Other data is returned unchanged, for the parser to reject.
+        data: If `decode_text` refuses it, it is returned unchanged, for the parser to reject.
     """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        text = decode_text(data)
     except UnicodeDecodeError:
         return data
     return text.replace("\r\n", "\n").rstrip("\r\n").encode() + b"\n"

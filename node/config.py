@@ -23,6 +23,7 @@ from msgspec import Meta
 from common.time_zones import get_system_time_zone
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
+from ledger.text_files import decode_text
 from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
 from node.roles import READER_ROLES
@@ -386,7 +387,7 @@ def load_config(path: Path) -> Config:
         ConfigInvalid: The file is unreadable or invalid. The message names the file and the key.
     """
     try:
-        content = tomllib.loads(path.read_text(encoding="utf-8"))
+        content = tomllib.loads(decode_text(path.read_bytes()))
     except FileNotFoundError as error:
         raise ConfigInvalid(
             f"cannot read {path}: {error.strerror}",

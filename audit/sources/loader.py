@@ -30,7 +30,7 @@ from ledger.checkpoints import (
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.notes import parse_note
-from ledger.text_files import normalize_text
+from ledger.text_files import decode_text, normalize_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ def _find_data_directory(node_directory: Path) -> Path:
     """Return the directory in the setting `node.data`. Raises SourceUnreadable."""
     config, remedy = node_directory / "node.toml", "Specify the data directory itself."
     try:
-        settings = tomllib.loads(config.read_text(encoding="utf-8-sig"))
+        settings = tomllib.loads(decode_text(config.read_bytes()))
         data = Path(node_directory, settings.get("node", {}).get("data", "data"))
         is_inside = data.resolve().is_relative_to(node_directory.resolve())
     except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:

@@ -15,6 +15,7 @@ from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint
 from ledger.errors import check_version
 from ledger.genesis import GenesisFile
+from ledger.text_files import decode_text
 
 VERSION = 1
 """The version of a trusted checkpoint file."""
@@ -94,7 +95,7 @@ class TrustedCheckpointStore:
             return None, None
         path = self.get_path(ledger_id)
         try:
-            content = json.loads(path.read_text(encoding="utf-8"))
+            content = json.loads(decode_text(path.read_bytes()))
             checkpoint = parse_trusted_checkpoint(ledger_id, content)
             sets = (tuple(map(bytes.fromhex, nodes)) for nodes in content["voters"])
             chain = bytes(content["chain"], "utf-8") if "chain" in content else None

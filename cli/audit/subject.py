@@ -29,6 +29,7 @@ from cli.output import (
     output_options,
 )
 from common.subject_search import InvalidSearch, parse_searched_number
+from common.text_files import read_standard_input
 from contracts.consortium import is_retired
 from contracts.coverage import describe_uncovered
 from contracts.text_formatting import format_count
@@ -201,11 +202,15 @@ def _describe_visits(visits: list[Visit]) -> list[str]:
 def _read_identifier(argument: str | None) -> str:
     if argument is None or argument == "-":
         is_terminal = sys.stdin.isatty()
-        argument = click.prompt("Identifier", err=True) if is_terminal else sys.stdin.readline()
+        argument = click.prompt("Identifier", err=True) if is_terminal else _read_first_line()
     identifier = str(argument).removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n")
     if not identifier.strip():
         raise click.UsageError("the identifier is empty: is a shell variable unset?")
     return identifier
+
+
+def _read_first_line() -> str:
+    return read_standard_input().partition("\n")[0]
 
 
 def _fetch_accesses(

@@ -1017,7 +1017,7 @@ def _create_http_client(url: str) -> httpx2.Client:
     ca_path = os.environ.get("SSL_CERT_FILE")
     if ca_path and url.lower().startswith("https:"):
         try:
-            verify = ssl.create_default_context(cafile=ca_path)
+            verify = _load_authorities(ca_path)
         except OSError as error:
             raise ConcordatError(
                 f"No CA certificate can be loaded from {ca_path}: {error}.",
@@ -1025,6 +1025,16 @@ def _create_http_client(url: str) -> httpx2.Client:
                 remedy=_CA_REMEDY,
             ) from None
     return httpx2.Client(timeout=TIMEOUT, trust_env=False, verify=verify)
+
+
+def _load_authorities(path: str) -> ssl.SSLContext:
+    try:
+        return ssl.create_default_context(cafile=path)
+    except ssl.SSLError:  # OpenSSL cannot read UTF-16
+        certificates = read_text_file(path).decode("ascii", "ignore")
+        if not certificates:  # empty `cadata` would select the system's authorities
+            raise
+        return ssl.create_default_context(cadata=certificates)
 
 
 @contextmanager

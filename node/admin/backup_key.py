@@ -17,6 +17,7 @@ from typing import IO, cast
 
 from pyrage import RecipientError, x25519
 
+from common.text_files import read_text_file
 from node.admin.age import decrypt_stream, encrypt_stream
 from node.admin.progress import Progress
 from node.admin.recovery_key import RecoveryKey
@@ -75,7 +76,7 @@ def load_backup_key(config: Config) -> BackupKey:
     path = find_backup_key(config)
     try:
         check_private(path, IdentityInvalid)
-        recipient, mac_key = path.read_text(encoding="ascii").split()
+        recipient, mac_key = read_text_file(path).decode("ascii").split()
         key = BackupKey(x25519.Recipient.from_str(recipient), bytes.fromhex(mac_key))
         if len(key.mac_key) != MAC_BYTES:
             raise ValueError

@@ -25,6 +25,7 @@ from ledger.genesis import (
     GenesisFile,
     parse_enrolment_file,
 )
+from ledger.text_files import decode_text
 from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.init import check_host_port, enrol
 from node.admin.ledger_copy import (
@@ -318,7 +319,7 @@ def update_rpc_address(
     if old_address is None or old_address.rpartition(":")[2] == port:
         port = address.rpartition(":")[2]
     settings = {"listen": f"{host}:{port}", "address": config.rpc.address and address}
-    changed = text.decode("utf-8")
+    changed = decode_text(text)
     for name, value in settings.items():
         if value != getattr(config.rpc, name):
             changed = _set_toml_string(changed, "rpc", name, value)

@@ -8,6 +8,7 @@ read neither `.netrc` nor any other setting that this module does not give them.
 import os
 import ssl
 from collections.abc import Mapping
+from contextlib import nullcontext
 from functools import cached_property
 from pathlib import Path
 from typing import Self
@@ -18,7 +19,7 @@ from common.proxy import InvalidProxy, get_no_proxy, is_exempt, parse_proxy_url
 from node.config import Config, OutgoingSection
 from node.errors import ConfigInvalid
 from node.outbound.deadline_client import DeadlineClient, ProxySelector
-from node.system.files import read_secret
+from node.system.files import as_utf8_file, read_secret
 
 
 class Outgoing:
@@ -43,7 +44,8 @@ class Outgoing:
         variables = environment or {}
         self._ca_file = base / settings.ca_file if settings.ca_file else None
         if self._ca_file is not None:
-            self._add_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))  # fail early
+            # Fail early.
+            self._add_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), self._ca_file)
         self._no_proxy = settings.no_proxy or get_no_proxy(variables)
         self._proxies: dict[str, httpx2.Proxy] = {}
         for scheme in ("http", "https"):
@@ -83,11 +85,13 @@ class Outgoing:
             OSError: `ca_file` or `certificate` is unusable.
             ConfigInvalid: `outgoing.ca_file` has become unusable.
         """
-        context = ssl.create_default_context(cafile=ca_file)
+        with nullcontext() if ca_file is None else as_utf8_file(ca_file) as authorities:
+            context = ssl.create_default_context(cafile=authorities)
         if ca_file is None and self._ca_file is not None:
-            self._add_authorities(context)
+            self._add_authorities(context, self._ca_file)
         if certificate is not None:
-            context.load_cert_chain(*certificate, password="")  # never prompt on the terminal
+            with as_utf8_file(certificate[0]) as chain, as_utf8_file(certificate[1]) as key:
+                context.load_cert_chain(chain, key, password="")  # never prompt on the terminal
         return context
 
     def create_client(
@@ -110,12 +114,13 @@ class Outgoing:
     def _context(self) -> ssl.SSLContext:
         return self.create_ssl_context()
 
-    def _add_authorities(self, context: ssl.SSLContext) -> None:
+    def _add_authorities(self, context: ssl.SSLContext, path: Path) -> None:
         try:
-            context.load_verify_locations(self._ca_file)
+            with as_utf8_file(path) as authorities:
+                context.load_verify_locations(authorities)
         except OSError as error:
             reason = "no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
-            raise ConfigInvalid(f"outgoing.ca_file: cannot use {self._ca_file}: {reason}") from None
+            raise ConfigInvalid(f"outgoing.ca_file: cannot use {path}: {reason}") from None
 
     def _parse_proxy(
         self, name: str, value: str, settings: OutgoingSection, base: Path

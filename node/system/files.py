@@ -8,13 +8,17 @@ import ctypes
 import errno
 import os
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
 from common.files import find_temporary_files, fsync_directory, open_replacement
 from common.permissions import is_private
+from common.text_files import is_utf16_file, read_text_file
+from ledger.text_files import decode_text
 from node.errors import ConfigInvalid, NodeError, Unavailable
 
 FILE_TIME_RESOLUTION_S = 2.0
@@ -117,7 +121,7 @@ def read_secret(name: str, value: str, base: Path) -> str:
     try:
         if value.startswith(ENVIRONMENT_PREFIX):
             variable = value.removeprefix(ENVIRONMENT_PREFIX)
-            if secret := os.environb.get(variable.encode(), b"").decode().strip():
+            if secret := decode_text(os.environb.get(variable.encode(), b"")).strip():
                 return secret
             raise ConfigInvalid(
                 f"the environment variable {variable} is unset or empty",
@@ -125,13 +129,39 @@ def read_secret(name: str, value: str, base: Path) -> str:
             )
         source = base / value
         check_private(source, ConfigInvalid)
-        return source.read_text(encoding="utf-8").strip()
+        return read_text_file(source).decode().strip()
     except ConfigInvalid as error:
         raise ConfigInvalid(f"{name}: {error}", remedy=error.remedy) from None
     except OSError as error:
         raise unreadable(error, name) from None
     except UnicodeDecodeError:
         raise ConfigInvalid(f"{name}: {source} is not UTF-8 text") from None
+
+
+@contextmanager
+def temporary_file(content: bytes) -> Iterator[Path]:
+    """Yield the path of a temporary file with this content, in memory if the system supports it.
+
+    This keeps a private key off other disks, and works when the disk is full.
+    """
+    if Path("/proc/self/fd").is_dir() and (descriptor := create_memory_file("pem")) is not None:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+            file.flush()
+            yield Path(f"/proc/self/fd/{file.fileno()}")
+    else:
+        with tempfile.NamedTemporaryFile() as file:
+            file.write(content)
+            file.flush()
+            yield Path(file.name)
+
+
+def as_utf8_file(path: Path) -> AbstractContextManager[Path]:
+    """Provide a PEM file in an encoding that OpenSSL reads. Raises OSError.
+
+    OpenSSL skips the byte order mark of UTF-8 by itself.
+    """
+    return temporary_file(read_text_file(path)) if is_utf16_file(path) else nullcontext(path)
 
 
 def write_atomically(path: Path, content: bytes, *, mode: int = 0o644) -> None:

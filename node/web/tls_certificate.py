@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from node.config import Config
 from node.errors import ConfigInvalid
-from node.system.files import unreadable
+from node.system.files import as_utf8_file, unreadable
 
 FileVersion: TypeAlias = tuple[tuple[int, int, int], ...]
 """The modification time, size and inode of each file, for detecting changes."""
@@ -64,7 +64,8 @@ def create_tls_context(certificate: Path, key: Path) -> ssl.SSLContext:
             raise unreadable(error, setting) from None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
-        context.load_cert_chain(certificate, key, reject_password_prompt)
+        with as_utf8_file(certificate) as chain, as_utf8_file(key) as private_key:
+            context.load_cert_chain(chain, private_key, reject_password_prompt)
     except OSError as error:
         reason = getattr(error, "reason", None) or error.strerror
         raise ConfigInvalid(

@@ -38,6 +38,7 @@ from shlex import quote
 import msgspec
 import structlog
 
+from common.text_files import read_text_file
 from contracts.calendars import DAY_MS
 from ledger.codec import text_error
 from ledger.errors import InvalidText, check_version
@@ -274,7 +275,7 @@ class TokenStore:
         except OSError as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error.strerror}") from None
         try:
-            content = json.loads(self.path.read_text(encoding="utf-8"))
+            content = json.loads(read_text_file(self.path))
             version = content["version"] if isinstance(content, dict) else 0
             check_version(str(self.path), version, FILE_VERSION, ConfigInvalid)
             tokens = [

@@ -8,6 +8,7 @@ import click
 
 from common.click_types import ExistingFile
 from common.founding import matches_fingerprint, print_members
+from common.text_files import read_pem_file
 from ledger.genesis import GenesisFile
 from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -192,7 +193,7 @@ def _become_owner_with_source(
         except InvalidToken as error:
             raise ConfigInvalid(f"--token: {error}", remedy=error.remedy) from None
         if source.startswith("https://") and (ca_file := os.environ.pop("SSL_CERT_FILE", None)):
-            trust_ca(source, Path(ca_file).read_text(encoding="ascii", errors="ignore"))
+            trust_ca(source, read_pem_file(Path(ca_file)))
     [config_path] = become_owner(config_path)
     return config_path, source, token
 

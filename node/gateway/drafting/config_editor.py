@@ -10,6 +10,7 @@ from typing import Any
 
 import tomlkit
 
+from ledger.text_files import decode_text
 from node.errors import ConfigInvalid
 from node.system.files import unavailable, write_atomically
 
@@ -77,13 +78,13 @@ def change_setting(path: Path, name: str, key: str, value: str) -> None:
 
 
 def _edit(path: Path, change: Callable[[str], str]) -> bool:
-    """Replace a file's text, keeping its mode. Return whether the text changed."""
+    """Replace a file's text with UTF-8, keeping its mode. Return whether the text changed."""
     path = path.resolve()  # a symbolic link stays one
     try:
         directory = os.open(path.parent, os.O_RDONLY)
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)  # the file's own lock would not survive a rename
-            old, mode = path.read_bytes().decode(), stat.S_IMODE(path.stat().st_mode)
+            old, mode = decode_text(path.read_bytes()), stat.S_IMODE(path.stat().st_mode)
             new = change(old)
             tomllib.loads(new)
             if new != old:

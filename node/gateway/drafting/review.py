@@ -21,6 +21,7 @@ from contracts.services import OPERATIONS_MAX, Operation, SubjectLocator
 from contracts.text_formatting import escape_control_characters
 from ledger.codec import encode
 from ledger.records import DOCUMENT_BYTES_MAX
+from ledger.text_files import decode_text
 from node.gateway.drafting.interfaces import InvalidDescription, to_title
 from node.gateway.drafting.patterns import match_operations
 from node.gateway.drafting.reachability import block_unpublished_paths, is_batch_operation
@@ -247,7 +248,7 @@ def parse_review(data: bytes) -> dict[str, OperationReview]:
     """Read a file that `format_review` wrote. Raises InvalidDescription."""
     reviews, name = {}, "the review"
     try:
-        for name, table in tomllib.loads(data.decode()).items():
+        for name, table in tomllib.loads(decode_text(data)).items():
             reviews[name] = msgspec.convert(table, OperationReview)
     except (ValueError, msgspec.ValidationError) as error:
         raise InvalidDescription(f"{name}: {error}", "Correct the review file.") from None

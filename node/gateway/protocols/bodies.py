@@ -1,5 +1,6 @@
 """Reads media types, and the JSON, XML and form bodies of REST requests."""
 
+import codecs
 import re
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
@@ -123,6 +124,9 @@ def parse_body(data: bytes, content_type: str) -> Body:
     media_type = parse_media_type(content_type)
     match get_syntax(content_type):
         case "json":
+            # The body is forwarded unchanged, and a service may ignore one that it cannot parse.
+            if data.startswith(codecs.BOM_UTF8):
+                raise invalid_call("send the JSON without a byte order mark")
             return Body("json", parse_json(_decode(data, media_type), is_request=True))
         case "xml":
             xml = XmlDocument(data, content_type)

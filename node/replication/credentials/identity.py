@@ -39,6 +39,7 @@ from typing import NamedTuple
 import structlog
 
 from common.files import fsync_directory
+from common.text_files import read_text_file
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, NodeDescription, parse_enrolment_file, parse_genesis_file
@@ -238,7 +239,7 @@ def load_signer(path: Path) -> SigningKey:
 def _load_token_signer(path: Path) -> Pkcs11Signer | None:
     """Return the key that a file refers to, or None if the file is not a readable reference."""
     try:
-        text = path.read_text(encoding="utf-8")
+        text = read_text_file(path).decode()
     except (OSError, ValueError):
         return None
     if not text.startswith(SCHEME):
@@ -426,7 +427,7 @@ def read_key_file(path: Path) -> bytes:
     """
     try:
         check_private(path, IdentityInvalid)
-        content = bytes.fromhex(path.read_text(encoding="ascii").strip())
+        content = bytes.fromhex(read_text_file(path).decode("ascii").strip())
     except FileNotFoundError:
         raise KeysLost(f"cannot read {path}: it does not exist") from None
     except OSError as error:
@@ -482,7 +483,7 @@ def read_disabled_marker(directory: Path) -> DisabledMarker | None:
     """Return the marker if the keys are disabled, or None. An unreadable one means a rollback."""
     path = directory / "disabled.json"
     try:
-        content = json.loads(path.read_text(encoding="utf-8"))
+        content = json.loads(read_text_file(path))
         return DisabledMarker(str(content["status"]), str(content["detail"]))
     except FileNotFoundError:
         return None

@@ -6,13 +6,9 @@ anchor locally: a certificate with that name and the public key registered on th
 only in this TLS context. Only a certificate signed with that key chains to the anchor.
 """
 
-import os
 import ssl
-import tempfile
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from pathlib import Path
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -20,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import NameOID
 
-from node.system.files import create_memory_file
+from node.system.files import temporary_file
 
 _NOT_BEFORE = datetime(1970, 1, 1, tzinfo=UTC)
 """The start of every certificate's validity period. Only the key matters, not the dates.
@@ -69,30 +65,12 @@ def create_tls_context(tls_seed: bytes, peers: Iterable[bytes], *, server: bool)
     if server:
         context.num_tickets = 0
     certificate, key = create_certificate(tls_seed)
-    with _temporary_file(certificate + key) as path:
+    with temporary_file(certificate + key) as path:
         context.load_cert_chain(path)
     anchors = b"".join(create_trust_anchor(peer) for peer in peers)
     if anchors:
         context.load_verify_locations(cadata=anchors.decode("ascii"))
     return context
-
-
-@contextmanager
-def _temporary_file(content: bytes) -> Iterator[Path]:
-    """Yield the path of a temporary file with this content, in memory if the system supports it.
-
-    This keeps the private key off other disks, and works when the disk is full.
-    """
-    if Path("/proc/self/fd").is_dir() and (descriptor := create_memory_file("own.pem")) is not None:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
-            file.flush()
-            yield Path(f"/proc/self/fd/{file.fileno()}")
-    else:
-        with tempfile.NamedTemporaryFile() as file:
-            file.write(content)
-            file.flush()
-            yield Path(file.name)
 
 
 def add_trust_anchor(context: ssl.SSLContext, tls_key: bytes) -> None:

@@ -11,6 +11,7 @@ import structlog
 
 from audit.proofs.build import Unprovable
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
+from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate
@@ -37,7 +38,7 @@ def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
     """
     path = config.path(config.node.voters)
     try:
-        return TrustRoot(genesis, path.read_bytes()).anchor
+        return TrustRoot(genesis, read_text_file(path)).anchor
     except FileNotFoundError:
         return None
     except OSError as error:

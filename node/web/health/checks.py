@@ -29,6 +29,7 @@ from typing import Literal, get_args
 from cryptography import x509
 
 from common.i18n import N_
+from common.text_files import read_text_file
 from contracts.calendars import DAY_MS
 from contracts.issuers import Issuer
 from ledger.errors import LedgerError
@@ -269,7 +270,7 @@ def certificate_expiry_ms(config: Config) -> int | None:
 
 def _read_expiry_ms(certificate_file: Path) -> int:
     try:
-        chain = x509.load_pem_x509_certificates(certificate_file.read_bytes())
+        chain = x509.load_pem_x509_certificates(read_text_file(certificate_file))
         return min(int(certificate.not_valid_after_utc.timestamp() * 1000) for certificate in chain)
     except ValueError:
         raise ConfigInvalid(

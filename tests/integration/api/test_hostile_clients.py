@@ -1,6 +1,7 @@
 """A real node keeps serving while anonymous clients and greedy applications attack it."""
 
 import http.client
+import json
 import os
 import re
 import signal
@@ -15,6 +16,7 @@ import pytest
 from cryptography import x509
 from support.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
+from support.mailed_files import MAILINGS
 from support.requirements import needs_device, needs_tool
 from support.write_load import offer, wait_for
 
@@ -161,6 +163,18 @@ def test_body_is_read_when_a_client_offers_an_http2_upgrade(node: Department) ->
     }
     url = f"{node.url}/v1/datasets"
     response = httpx2.post(url, json=offer("upgrade"), headers=headers, trust_env=False, timeout=20)
+    assert response.is_success, response.text
+
+
+@pytest.mark.parametrize("mailing", ["bom", "powershell"])
+def test_json_body_may_have_a_byte_order_mark(node: Department, mailing: str) -> None:
+    headers = {
+        "Authorization": f"Bearer {node.tokens['steward']}",
+        "Content-Type": "application/json",
+    }
+    body = MAILINGS[mailing](json.dumps(offer(mailing)).encode())
+    url = f"{node.url}/v1/datasets"
+    response = httpx2.post(url, content=body, headers=headers, trust_env=False, timeout=20)
     assert response.is_success, response.text
 
 

@@ -17,6 +17,7 @@ from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.cluster import Cluster
 from support.forensics import list_exchanges
 from support.in_process_cluster import bootstrap_cluster
+from support.mailed_files import MAILINGS
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
 from contracts.access_modes import TABLE_MODES
@@ -71,6 +72,25 @@ def test_repeated_stream_is_written_once(tmp_path: Path) -> None:
         assert counts(answer) == (COUNT + 6, COUNT + 5, 0, 1)
         assert answer["refusals"][0]["code"] == "no-receipt"
         assert sides.get_grant().acknowledged == COUNT + 5
+
+    run(tmp_path, scenario)
+
+
+def test_reports_may_have_a_byte_order_mark(tmp_path: Path) -> None:
+    async def scenario(sides: BulkPair) -> None:
+        for index, mail in enumerate(MAILINGS.values()):
+            *lines, single, checked = sides.entries(range(4 * index, 4 * index + 4))
+            assert counts(await sides.send("receipts", mail(to_ndjson(lines)))) == (2, 2, 0, 0)
+            answer = await sides.send("receipts", mail(to_ndjson([single])), "application/json")
+            assert counts(answer) == (1, 1, 0, 0)
+            checked["application"] = "developer-app"
+            del checked["id"]
+            response = await sides.clients["receipts"].post(
+                "/v1/reports/check", content=mail(to_ndjson([checked]))
+            )
+            assert response.status_code == 200, response.text
+        files = [MAILINGS["bom"](to_ndjson([entry])) for entry in sides.entries([100, 101])]
+        assert counts(await sides.send("receipts", b"".join(files))) == (2, 2, 0, 0)
 
     run(tmp_path, scenario)
 

@@ -19,6 +19,7 @@ if __name__ == "__main__":  # before the slow imports: process 1 ignores SIGTERM
 import tomlkit
 
 from ledger.errors import LedgerError
+from ledger.text_files import decode_text
 from node.admin.commands.options import print_error
 from node.admin.server.setup import validate_setup
 from node.config import load_config
@@ -56,7 +57,7 @@ def prepare() -> None:
     settings = SETTINGS.read_bytes()
     try:
         previous = json.loads(LAST_APPLIED.read_bytes()) if LAST_APPLIED.exists() else {}
-        content = merge(CONFIG.read_text("utf-8"), previous, json.loads(settings)).encode()
+        content = merge(decode_text(CONFIG.read_bytes()), previous, json.loads(settings)).encode()
     except (OSError, ValueError, TypeError, AttributeError) as error:
         raise ConfigInvalid(f"the values cannot be merged into {CONFIG}: {error}") from None
     with TemporaryDirectory() as directory:

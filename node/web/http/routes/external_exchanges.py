@@ -6,6 +6,7 @@ records are certified.
 """
 
 import asyncio
+import codecs
 import re
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -17,10 +18,12 @@ from pydantic import BaseModel
 
 from common.error_codes import is_failure
 from common.identifiers import remove_prefix
+from common.text_files import transcode_stream
 from contracts.catalogue import Dataset
 from contracts.external_exchanges import HexDigest, MessageId, Report, external_exchange_id
 from contracts.grants import get_grant
 from contracts.resident_number import get_patterns
+from ledger.text_files import normalize_text
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk import (
     BulkImporter,
@@ -151,7 +154,7 @@ async def check_report(
     if len(body) > ENTRY_BYTES_MAX:
         raise Problem("body-too-large", _TOO_LONG)
     try:
-        exchange = _EXCHANGE.decode(body)
+        exchange = _EXCHANGE.decode(normalize_text(body))
     except (ValueError, RecursionError) as error:
         raise Problem("invalid-request", str(error)[:300]) from None
     return await _check(department, token, exchange.grant_id, lambda _: exchange, response)
@@ -239,7 +242,7 @@ async def _ingest(
 
     async def entries() -> AsyncIterator[_Entries]:
         position, malformed = 1, 0
-        async for frames, framing_error in split(request.stream()):
+        async for frames, framing_error in split(transcode_stream(request.stream())):
             if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
                 raise Problem(
                     "unknown-token", f"token {token.name} became invalid during the stream"
@@ -309,7 +312,8 @@ def _parse_frames(first_position: int, frames: Sequence[bytes], parse: _Parse) -
         try:
             if len(frame) > ENTRY_BYTES_MAX:
                 raise ValueError(_TOO_LONG)
-            entries.append(parse(position, frame))
+            # Files that were joined have a byte order mark at the start of each.
+            entries.append(parse(position, frame.removeprefix(codecs.BOM_UTF8)))
         except (ValueError, RecursionError) as error:
             entries.append(RefusedStreamEntry(position, "malformed-entry", str(error)[:300]))
     return entries
