@@ -4,6 +4,7 @@ Two official spellings of one number would split a person in two, and could not 
 check for them is not part of the contracts, so that a later release can refine it.
 """
 
+from collections.abc import Sequence
 from itertools import combinations_with_replacement
 from typing import Any
 
@@ -78,14 +79,40 @@ def find_declaration_error(number: ResidentNumber) -> str | None:
     return None
 
 
+def spell_positions(positions: tuple[str, ...], spelling: str) -> tuple[str, ...]:
+    """Return a parsed pattern as a spelling writes it, or () if that is for another length."""
+    if spelling.count("#") != len(positions):
+        return ()
+    remaining = iter(positions)
+    return tuple(next(remaining) if each == "#" else each for each in spelling)
+
+
+def list_ambiguous_patterns(patterns: Sequence[str], spelling: str) -> list[str]:
+    """Return the patterns that can match another resident number in this spelling, in any case."""
+    if not spelling.strip("#"):
+        return []
+    parsed = {pattern: parse_pattern(pattern) for pattern in patterns}
+    spelled = [spell_positions(positions, spelling) for positions in parsed.values()]
+    return [
+        pattern
+        for pattern, positions in parsed.items()
+        if any(_can_match_same_text(positions, each) for each in spelled)
+    ]
+
+
+def _can_match_same_text(first: Sequence[str], second: Sequence[str]) -> bool:
+    return len(first) == len(second) and not any(
+        set(one.upper()).isdisjoint(other.upper()) for one, other in zip(first, second, strict=True)
+    )
+
+
 def _find_second_spelling(first: tuple[str, ...], second: tuple[str, ...]) -> str | None:
     """Name how two parsed patterns can spell the same number differently, or return None."""
     shorter, longer = sorted((_strip_punctuation(first), _strip_punctuation(second)), key=len)
     padding = longer[: len(longer) - len(shorter)]
-    pairs = list(zip(shorter, longer[len(padding) :], strict=True))
     if not all("0" in characters for characters in padding):
         return None
-    if any(set(one.upper()).isdisjoint(other.upper()) for one, other in pairs):
+    if not _can_match_same_text(shorter, longer[len(padding) :]):
         return None
     if padding:
         return "leading zeros"

@@ -5,10 +5,11 @@ from typing import Any
 
 from common.i18n import Language
 from common.identifiers import NumberFormat
-from common.number_declaration import find_declaration_error
+from common.number_declaration import find_declaration_error, list_ambiguous_patterns
 from common.terms.proposals import describe_retained_evidence
 from contracts.consortium import get_member, get_node, list_serving_nodes
-from contracts.issuers import Issuer, get_portal
+from contracts.governance import get_open_proposals
+from contracts.issuers import Issuer, get_issuers, get_portal
 from contracts.membership import (
     Action,
     AddIssuer,
@@ -34,15 +35,76 @@ async def check_action(department: DepartmentContext, action: Action) -> list[st
     """Check an action that the ledger would accept, and return warnings for its proposer.
 
     Raises:
-        Problem: A resident number would have two spellings, nobody could sign in at an issuer, a
-            retirement would abandon evidence without saying so, or a title would mislead.
+        Problem: A resident number would have two spellings or a spelling two meanings, nobody could
+            sign in at an issuer, a retirement would abandon evidence without saying so, or a title
+            would mislead.
     """
     match action:
         case SetResidentNumber(number) if error := find_declaration_error(number):
             raise Problem("refused", error, code="invalid-resident-number")
+        case SetResidentNumber(number):
+            await in_thread(_check_patterns, department, number.patterns, executor=REQUEST_POOL)
+            return []
         case AddIssuer():
+            await in_thread(_check_spelling, department, action.issuer, executor=REQUEST_POOL)
             return await _check_issuer(department, action.issuer)
     return await in_thread(_check_membership_change, department, action, executor=REQUEST_POOL)
+
+
+def _list_proposed(department: DepartmentContext, view: LedgerView) -> list[Action]:
+    now_ms = department.node.ledger_clock.now_ms()
+    return [
+        proposal.action
+        for name in view.read_members()
+        for proposal in get_open_proposals(view, name, time_ms=now_ms)
+    ]
+
+
+def _check_patterns(department: DepartmentContext, patterns: tuple[str, ...]) -> None:
+    """Refuse patterns that the spelling of a registered or proposed issuer can produce."""
+    with open_snapshot(department) as view:
+        proposed = [
+            each.issuer for each in _list_proposed(department, view) if isinstance(each, AddIssuer)
+        ]
+        issuers, current = [*get_issuers(view), *proposed], get_patterns(view)
+    for issuer in issuers:
+        # A pattern that is in use cannot be removed, and must not prevent adding others.
+        known = list_ambiguous_patterns(current, issuer.spelling)
+        for pattern in list_ambiguous_patterns(patterns, issuer.spelling):
+            if pattern not in known:
+                detail = (
+                    f"{_describe_ambiguity(pattern, issuer)}. Narrow the pattern, for example to "
+                    "the prefixes that the spelling does not have"
+                )
+                raise Problem("refused", detail, code="invalid-resident-number")
+
+
+def _check_spelling(department: DepartmentContext, issuer: Issuer) -> None:
+    """Refuse a new spelling that a declared or proposed pattern can match."""
+    with open_snapshot(department) as view:
+        if (issuer.url, issuer.spelling) in {
+            (each.url, each.spelling) for each in get_issuers(view)
+        }:
+            return
+        declarations = [get_patterns(view)] + [
+            each.resident_number.patterns
+            for each in _list_proposed(department, view)
+            if isinstance(each, SetResidentNumber)
+        ]
+    for patterns in declarations:
+        for pattern in list_ambiguous_patterns(patterns, issuer.spelling):
+            detail = (
+                f"{_describe_ambiguity(pattern, issuer)}. Use a claim with another spelling, or "
+                "have the pattern's proposal withdrawn if it is still open"
+            )
+            raise Problem("refused", detail, code="invalid-issuer")
+
+
+def _describe_ambiguity(pattern: str, issuer: Issuer) -> str:
+    return (
+        f"the pattern {pattern} can match a number in the spelling {issuer.spelling} of "
+        f"{issuer.url}, so one value could stand for two persons"
+    )
 
 
 def _check_membership_change(department: DepartmentContext, action: Action) -> list[str]:

@@ -6,7 +6,7 @@ import pytest
 from support.paths import PROJECT
 
 from common.identifiers import NumberFormat
-from common.number_declaration import find_declaration_error
+from common.number_declaration import find_declaration_error, list_ambiguous_patterns
 from ledger.genesis import ResidentNumber
 
 
@@ -55,3 +55,20 @@ def test_patterns_and_spellings_of_the_guide_fit_its_examples(country: str) -> N
     pattern, official, stored, *spelling = re.findall("`(.+?)`", rows)
     assert find_error(pattern) is None
     assert NumberFormat((pattern,), *spelling).parse(stored) == official
+
+
+@pytest.mark.parametrize(
+    ("added", "spelling", "is_ambiguous"),
+    [
+        ("[A-Z]{2}[0-9]{11}", "EE###########", True),
+        ("[a-z]{2}[0-9]{11}", "EE###########", True),
+        ("[0-9]{6}-[0-9]{5}", "######-#####", True),
+        ("[F-Z]{2}[0-9]{11}", "EE###########", False),
+        ("EE9[0-9]{10}", "EE###########", False),
+        ("[A-Z]{2}[0-9]{10}", "EE###########", False),
+        ("[A-Z]{2}[0-9]{11}", "###########", False),
+    ],
+)
+def test_pattern_that_a_spelling_can_produce(added: str, spelling: str, is_ambiguous: bool) -> None:
+    found = list_ambiguous_patterns(("[1-8][0-9]{10}", added), spelling)
+    assert found == ([added] if is_ambiguous else [])
