@@ -366,7 +366,7 @@ def _offer_options(command: Any) -> Any:
     option = click.option(
         "--skip-source-check",
         is_flag=True,
-        help="Publish even if the source is down or fails its check.",
+        help="Publish even if the source is down or does not match the fields.",
     )
     return click.argument("offer", type=click.File("rb"))(option(write_command(command)))
 
@@ -378,7 +378,8 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
 
     OFFER is a JSON file with the body of `POST /v1/datasets`, or - for standard input. The
     command first checks the source, and writes nothing if the source cannot be read, cannot
-    provide a field, or has identifiers that lookups would miss.
+    provide a field, or has identifiers that lookups would miss. If a field only looks like the
+    resident number, list it in the file's `not_resident_numbers`.
 
     \b
     concordat dataset publish residents.json --idempotency-key residents-1
@@ -458,19 +459,23 @@ def _write_offer(
         The same as `Writer.post`.
     """
     writer.client.timeout_s = CHECK_TIMEOUT_S
-    checks_source = not skip_source_check and (writer.output.is_table or not writer.dry_run)
     shows_changes = change and writer.output.is_table
-    if checks_source or shows_changes:
+    if writer.output.is_table or not writer.dry_run:
         dry_run = writer.client.write("PUT" if change else "POST", path, body, dry_run=True)
         if shows_changes and dry_run["allowed"]:
             print_offer(writer.client, body, is_change=True)
-        if checks_source and dry_run["warnings"]:
-            reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])
+        refusals = dry_run.get("refusals", [])
+        if findings := refusals if skip_source_check else dry_run["warnings"]:
+            reasons = "".join(f"\n  {finding}" for finding in findings)
+            skipping = (
+                "--skip-source-check waives no finding about resident numbers."
+                if refusals
+                else "--skip-source-check publishes anyway."
+            )
             raise CommandError(
                 f"nothing was written: the check of the source failed:{reasons}",
                 "Correct the source or the fields in the file. After editing node.toml, run "
-                "`systemctl reload concordat`. Unless resident numbers are malformed, "
-                "--skip-source-check publishes anyway.",
+                f"`systemctl reload concordat`. {skipping}",
                 exit_code=ExitCode.FINDING if writer.dry_run else ExitCode.COULD_NOT_RUN,
             )
     if shows_changes and dry_run["allowed"] and not writer.dry_run:

@@ -187,8 +187,9 @@ def dataset_add(
                 )
             )
             terms = complete_terms(terms, plan, published)
-        offer, answered = _complete_offer(client, plan, terms, prompter)
-    if published is not None and not list_dataset_rows(Language("en"), offer, published):
+        offer, answered = _complete_offer(client, plan, terms, prompter, published)
+    has_answers = any(kind.endswith("=none") for kind in terms["subject_kinds"])
+    if published and not has_answers and not list_dataset_rows(Language("en"), offer, published):
         raise CommandError(
             f"{config.node.department}/{plan.name} is already published, and nothing has changed",
             "To add a column, list all fields with --field, or use `concordat dataset change`.",
@@ -215,15 +216,16 @@ def publish_offer(
     """
     config = plan.config
     method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
-    write = partial(client.write, method, path, offer)
-    _check_offer(write)
+    write = partial(client.write, method, path)
+    _check_offer(write, offer)
     full_name = f"{config.node.department}/{plan.name}"
     with output.previewing():
         print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
         raise click.Abort
     may_override = is_change and offer.get("service") is not None
-    for advice in _publish(client, plan, write, prompter if may_override else None, answered):
+    asker = prompter if may_override else None
+    for advice in _publish(client, plan, write, offer, asker, answered):
         error_console.print(f"warning: {advice}", markup=False)
     output.result(
         {"dataset": full_name, "config": config.file, "offer": offer},
@@ -281,7 +283,11 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
 
 
 def _complete_offer(
-    client: Client, plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
+    client: Client,
+    plan: "TableSourcePlan",
+    terms: dict[str, Any],
+    prompter: Prompter,
+    published: dict[str, Any] | None,
 ) -> tuple[dict[str, Any], set[str]]:
     """Return a body of `POST /v1/datasets` that fits every row, and `SubjectQuestions.answered`."""
     from cli.subject_fields import SubjectQuestions  # imports DuckDB
@@ -294,7 +300,8 @@ def _complete_offer(
     fill_common_terms(offer, terms, prompter)
     offer["classification"] = ask_class("classification", terms, prompter)
     subjects = SubjectQuestions(client, plan, offer, prompter)
-    subjects.declare(terms["subject_field"], terms["subject_kinds"])
+    known = [field["name"] for field in published["fields"]] if published else []
+    subjects.declare(terms["subject_field"], terms["subject_kinds"], published=known)
     _check_every_row(plan, subjects.list_fields())
     subjects.check_columns(terms["accept_malformed"])
     offer["sharing"] = ask_class("sharing", terms, prompter)
@@ -355,9 +362,9 @@ def _check_every_row(plan: "TableSourcePlan", fields: Sequence[SourceField]) -> 
         )
 
 
-def _check_offer(write: Callable[..., Any]) -> list[str]:
+def _check_offer(write: Callable[..., Any], offer: dict[str, Any]) -> list[str]:
     """Return the warnings of a dry run. Raises CommandError if the ledger would refuse it."""
-    result = write(dry_run=True)
+    result = write(offer, dry_run=True)
     if not result["allowed"]:
         remedy = result["remedy"] if result["code"] == "field-in-use" else ""
         raise _not_published([f"{result['code']}: {result['detail']}"], remedy)
@@ -375,6 +382,7 @@ def _publish(
     client: Client,
     plan: "SourcePlan",
     write: Callable[..., Any],
+    offer: dict[str, Any],
     prompter: Prompter | None,
     answered: Collection[str],
 ) -> list[str]:
@@ -386,7 +394,8 @@ def _publish(
         prompter: If given, the user may accept warnings, such as that of a removed locator.
     """
     with plan.install(client):
-        warnings = [each for each in _check_offer(write) if each not in answered]
+        findings = _check_offer(write, offer)
+        warnings = [each for each in findings if each not in answered]
         if warnings and prompter is None:
             raise _not_published(warnings)
         for warning in warnings:
@@ -395,8 +404,8 @@ def _publish(
             raise click.Abort
         try:
             headers = {"Idempotency-Key": secrets.token_hex(8)}
-            result = write(headers=headers, skip_source_check=True)  # the dry run took its place
-            return [each for each in result["warnings"] if each not in (*warnings, *answered)]
+            result = write(offer | {"accepted_warnings": findings}, headers=headers)
+            return [each for each in result["warnings"] if each not in findings]
         except CommandError as error:
             if error.code not in ("unknown-outcome", "no-response"):
                 raise

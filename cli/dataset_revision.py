@@ -97,7 +97,7 @@ def complete_terms(
     if terms["fields"]:
         selected = list(map(plan.resolve_field_name, terms["fields"]))
         names = [name for name in names if name in selected]
-    kinds = [f"{name}={published['subject_kinds'].get(name, 'none')}" for name in names]
+    kinds = [f"{name}={kind}" for name, kind in published["subject_kinds"].items() if name in names]
     keys = ("title", "description", "classification", "sharing", "subject_field")
     return terms | {
         **{key: published[key] for key in keys if terms[key] is None},

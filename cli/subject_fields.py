@@ -1,7 +1,7 @@
 """Asks which fields of a new dataset hold the resident number, and checks their columns."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import closing
 from itertools import islice
 from pathlib import Path
@@ -22,6 +22,7 @@ from node.gateway.sources.number_columns import (
     iter_malformed_cells,
 )
 from node.gateway.sources.sql import SqlSource
+from node.gateway.sources.undeclared_numbers import NUMBER_TYPES, classify_columns
 
 _KINDS = ("resident", "local", "none")
 
@@ -87,11 +88,14 @@ class SubjectQuestions:
         self._title, self._patterns = fetch_resident_number(client)
         self.answered: set[str] = set()
 
-    def declare(self, subject: str | None, kind_options: Sequence[str]) -> None:
+    def declare(
+        self, subject: str | None, kind_options: Sequence[str], *, published: Collection[str] = ()
+    ) -> None:
         """Set the subject fields and their kinds. Raises CommandError.
 
         Args:
             subject, kind_options: The values of --subject-field and --subject-kind.
+            published: The fields that are already published, about which only the node asks.
         """
         if subject is None and self._offer["classification"] in PERSONAL_CLASSIFICATIONS:
             question = "Field that identifies the person"
@@ -99,18 +103,15 @@ class SubjectQuestions:
         primary = self._resolve(subject) if subject else None
         kinds = dict(self._parse_kind(text, primary) for text in kind_options)
         further = [field["about"] for field in self._fields.values() if field["about"]]
-        with command_errors():
-            found = subject_checks.list_lookalikes(
-                self._plan.source, self.list_fields(), self._patterns
-            )
-        lookalikes = [field.name for field in found]
+        lookalikes = self._list_lookalikes(primary, published)
         for name in dict.fromkeys(filter(None, (primary, *further, *lookalikes))):
             if name in lookalikes and kinds.get(name) != "resident":
                 error_console.print(f"the values of {name} fit the {self._title}", markup=False)
             if name not in kinds:
                 otherwise = "local" if name in (primary, *further) else "none"
                 kinds[name] = self._ask_kind(name, otherwise, is_primary=name == primary)
-        self.answered.update(map(subject_checks.describe_lookalike, kinds))
+        denied = [name for name, kind in kinds.items() if kind != "resident"]
+        self._offer["not_resident_numbers"] = denied
         kinds = {name: kind for name, kind in kinds.items() if kind != "none"}
         if primary is None and len(kinds) == 1:
             [primary] = kinds
@@ -162,6 +163,23 @@ class SubjectQuestions:
                 "holds another number, declare it as local. To publish now, pass "
                 f"--accept-malformed {total}; `concordat dataset list-malformed` then lists them.",
             )
+
+    def _list_lookalikes(self, primary: str | None, published: Collection[str]) -> list[str]:
+        """Return the new fields that look like the resident number. Raises CommandError."""
+        fields = self.list_fields()
+        added = [
+            each for each in fields if each.type in NUMBER_TYPES and each.name not in published
+        ]
+        with command_errors():
+            contents = classify_columns(self._plan.source, added, fields, self._patterns)
+        # The cells of a primary resident field that are not one number count as malformed.
+        if lists := [name for name in contents if contents[name] == "list" and name != primary]:
+            others = " ".join(f"--field {name}" for name in self._fields if name not in lists)
+            raise CommandError(
+                "\n  ".join(["nothing was published:", *map(subject_checks.describe_list, lists)]),
+                f"To publish only the other fields, add:\n  {others}" if others else "",
+            )
+        return [name for name, content in contents.items() if content == "lookalike"]
 
     def _count_malformed(self, field: SourceField) -> int:
         with command_errors():

@@ -756,7 +756,8 @@ class AsyncClient:
 
         Args:
             offer: The body of `POST /v1/datasets`. See docs/reference/http-api.md.
-            skip_source_check: Publish even if the source is down or fails its check.
+            skip_source_check: Publish even if the source is down or does not match. If a field only
+                looks like the resident number, list it in the offer's `not_resident_numbers`.
         """
         path = "/v1/datasets?skip_source_check=true" if skip_source_check else "/v1/datasets"
         return _parse_write_result(await self._post(path, dict(offer), idempotency_key))

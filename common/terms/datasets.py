@@ -86,6 +86,8 @@ def list_dataset_rows(
 
     def describe(body: Mapping[str, Any]) -> dict[str, Value]:
         members = {**_DEFAULTS, **body}
+        for answer in ("not_resident_numbers", "accepted_warnings"):  # not on the ledger
+            members.pop(answer, None)
         members |= {name: sorted(set(body.get(name, ()))) for name in _SETS}
         members["field_names"] = [field["name"] for field in body["fields"]]  # shows their order
         members["subject_kinds"] = sorted(body.get("subject_kinds", {}).items())

@@ -27,6 +27,11 @@ def is_confirmation(page: httpx2.Response) -> bool:
     return 'name="confirmed"' in page.text
 
 
+def tick_waiver(page: httpx2.Response) -> dict[str, str]:
+    """Return the form field of the checkbox "Publish anyway", if the page has it."""
+    return dict(re.findall('name="(skip_source_check)" value="([^"]+)"', page.text))
+
+
 async def confirm(
     client: httpx2.AsyncClient, page: httpx2.Response, button: str = "confirmed"
 ) -> httpx2.Response:

@@ -21,15 +21,12 @@ from node.gateway.drafting.column_scans import find_examples
 from node.gateway.drafting.field_types import converts_without_loss, infer_type, is_code
 from node.gateway.drafting.interfaces import to_title
 from node.gateway.sources.base import (
-    PROBE_TIMEOUT_S,
-    SAMPLE_BYTES,
-    SAMPLE_ROWS,
     Column,
-    Row,
     Source,
     SourceDataError,
 )
 from node.gateway.sources.files import FileSource
+from node.gateway.sources.samples import read_sample
 
 SAMPLING_BUDGET_S = 10.0
 """Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
@@ -161,22 +158,6 @@ def _infer_file_type(source: FileSource, candidate: _Candidate) -> FieldType:
     kind = infer_type(f"{candidate.column.name} {candidate.name}", [each.text for each in values])
     strings = {each.text for each in values if not each.is_typed}
     return kind if converts_without_loss(kind, strings, source.notations) else "text"
-
-
-def read_sample(
-    source: Source, fields: Sequence[SourceField], published: Sequence[SourceField] = ()
-) -> list[Row]:
-    """Read `fields` from a sample. `published` has all fields, if they differ. This call blocks."""
-    rows: list[Row] = []
-    for query in source.list_sample_queries(published or fields, SAMPLE_ROWS):
-        rows += source.read(
-            fields=fields,
-            query=query,
-            rows_max=SAMPLE_ROWS,
-            bytes_max=SAMPLE_BYTES,
-            timeout_s=PROBE_TIMEOUT_S,
-        ).rows
-    return rows
 
 
 def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:

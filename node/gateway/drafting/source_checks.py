@@ -1,28 +1,27 @@
 """Compares a table's source with the fields that a steward is about to publish."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from contracts.catalogue import Dataset, Description, QueryRefused, SourceField, source_fields
-from node.gateway.drafting.datasets import read_sample
 from node.gateway.drafting.subject_checks import (
+    describe_list,
     describe_lookalike,
     describe_primary_choice,
-    list_lookalikes,
 )
 from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.http import HttpSource
 from node.gateway.sources.nested_values import is_nested
 from node.gateway.sources.number_columns import (
     count_cells,
     find_column_refusal,
     find_malformed_error,
 )
+from node.gateway.sources.samples import read_sample
+from node.gateway.sources.undeclared_numbers import classify_columns, list_candidates
 
-_NESTED_ADVICE = (
-    "it is served as JSON text, and is declared in nested_fields. Persons inside it get no entry "
-    "in their access logs, so publish a list of persons as a table of its own"
-)
+_NESTED_ADVICE = "it is served as JSON text, and is declared in nested_fields"
 _SOURCE_ERRORS = (SourceUnavailable, SourceDataError, QueryRefused)
 
 
@@ -30,11 +29,13 @@ class SourceCheck(NamedTuple):
     """The findings about a source.
 
     Attributes:
-        refusals: Lookups would miss residents. Nothing is published, even if the check is skipped.
+        refusals: Lookups or access logs would miss residents. Nothing waives them.
         errors: Publishing could certify wrong answers, so the API refuses it.
         warnings: Other mismatches. The commands and the console stop at these too.
         suggestions: No reason to stop.
         nested_fields: The fields of a table about people whose sample has a list or an object.
+        checked: The fields of which it is known that they do not look like the resident number.
+        is_complete: Whether every column could be read.
     """
 
     refusals: Sequence[str] = ()
@@ -42,6 +43,19 @@ class SourceCheck(NamedTuple):
     warnings: Sequence[str] = ()
     suggestions: Sequence[str] = ()
     nested_fields: Sequence[str] = ()
+    checked: Collection[str] = ()
+    is_complete: bool = True
+
+
+def list_added_candidates(description: Description, current: Dataset | None) -> set[str]:
+    """Return the new or retyped fields that could hold the resident number undeclared."""
+    published = source_fields(current) if current else ()
+    candidates = list_candidates(description, source_fields(description))
+    return {
+        each.name
+        for each in candidates
+        if each.subject_kind != "resident" and each not in published
+    }
 
 
 def examine_source(
@@ -50,6 +64,7 @@ def examine_source(
     description: Description,
     current: Dataset | None,
     patterns: tuple[str, ...],
+    unanswered: Collection[str],
 ) -> SourceCheck:
     """Sample a source, and scan its resident fields. A check that cannot run is an error. Blocks.
 
@@ -57,6 +72,7 @@ def examine_source(
         name: The dataset's name.
         current: The published dataset, if any. It is too late to refuse its fields.
         patterns: Those of the resident number.
+        unanswered: The fields about which to ask if they look like the resident number.
     """
     fields = source_fields(description, patterns)
     published = source_fields(current, patterns) if current else ()
@@ -64,6 +80,8 @@ def examine_source(
     refusals: list[str] = []
     errors: list[str] = []
     warnings: list[str] = []
+    checked: list[str] = []
+    is_api = isinstance(source, HttpSource)
     try:
         if not source.list_sample_queries(fields, 1):
             source.check_access()
@@ -84,13 +102,22 @@ def examine_source(
         if malformed and not refusals:
             findings = refusals if added_residents else warnings
             findings.append(f"{malformed}. Correct them, or accept that count (accepted_malformed)")
-        for field in list_lookalikes(source, readable, patterns) if added and readable else ():
-            if field in added:  # A steward who declares a local number has been asked once.
-                (warnings if field.is_subject else errors).append(describe_lookalike(field.name))
+        # A database or file is scanned as text, even where the published type does not fit.
+        candidates = list_candidates(description, readable if is_api else fields)
+        contents = classify_columns(source, candidates, fields, patterns)
+        checked += [each for each, content in contents.items() if content == "other"]
+        for field in candidates:
+            # The provider withholds a published field, so that need not prevent other changes.
+            findings = refusals if field in added else warnings
+            if contents[field.name] == "list":
+                findings.append(describe_list(field.name))
+            elif contents[field.name] == "lookalike" and field.name in unanswered:
+                findings = warnings if field.is_subject else findings  # "local" is an answer
+                findings.append(describe_lookalike(field.name, is_published=field not in added))
     except _SOURCE_ERRORS as error:
         outage = f"the source could not be checked ({error}); try again when the node can read it"
         reason = outage if isinstance(error, SourceUnavailable) else str(error)
-        return SourceCheck(refusals, [reason])
+        return SourceCheck(refusals, [reason], is_complete=False)
     primary = description.subject_field
     if current is None and primary and (primary, "local") in description.subject_kinds:
         errors += [describe_primary_choice(primary, resident) for resident in counts]
@@ -98,7 +125,8 @@ def examine_source(
     suggestions = [f"{each}: {_NESTED_ADVICE}" for each in nested_fields]
     if not mismatches:
         suggestions += _iter_suggestions(source, fields)
-    return SourceCheck(refusals, errors, warnings, suggestions, nested_fields)
+    is_complete = all(contents.get(each, "unknown") != "unknown" for each in mismatches)
+    return SourceCheck(refusals, errors, warnings, suggestions, nested_fields, checked, is_complete)
 
 
 def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:

@@ -1,50 +1,39 @@
-"""Compares a table's declaration of resident numbers with what its columns hold."""
+"""Tells a steward where a table's declaration of resident numbers does not fit its columns."""
 
 from collections.abc import Sequence
-from contextlib import suppress
-
-from contracts.catalogue import SourceField
-from node.gateway.drafting.datasets import read_sample
-from node.gateway.sources.base import Source, SourceDataError
-from node.gateway.sources.http import HttpSource
-from node.gateway.sources.number_columns import resembles_resident_number
-
-CELLS_MAX = 20_000
-"""Number of cells other than null that are read of a field that is not declared as resident."""
 
 
-def list_lookalikes(
-    source: Source, fields: Sequence[SourceField], patterns: tuple[str, ...]
-) -> list[SourceField]:
-    """Return the fields that look like resident numbers, but are not declared so. Blocks.
-
-    Args:
-        fields: All fields of the dataset.
-
-    Raises:
-        SourceUnavailable: The source is down or timed out.
-    """
-    if not patterns:
-        return []
-    # An API cannot be scanned, so its test records stand for its columns.
-    rows = read_sample(source, fields) if isinstance(source, HttpSource) else None
-    lookalikes = []
-    for index, field in enumerate(fields):
-        if field.subject_kind == "resident" or field.type not in ("text", "integer", "decimal"):
-            continue
-        candidate = SourceField(field.name, "text", "resident", patterns)
-        with suppress(SourceDataError), source.scan_column(candidate, limit=CELLS_MAX) as scan:
-            cells = scan.cells if rows is None else [row[index] for row in rows]
-            if resembles_resident_number(source, candidate, cells):
-                lookalikes.append(field)
-    return lookalikes
-
-
-def describe_lookalike(name: str) -> str:
-    """Ask about a field that `list_lookalikes` has returned."""
+def describe_list(name: str) -> str:
+    """Refuse a field whose cells list persons."""
     return (
-        f"{name}: does it hold the resident number? Its values look like it. If so, declare it "
-        "as a resident subject field, or these persons will not see who accessed their data"
+        f"{name}: most of its cells contain resident numbers, and these persons would not see who "
+        "accessed their data. Leave the field out (`dataset add` publishes only those that --field "
+        "names). To share the list, publish it as a table of its own with one row for each person; "
+        'see "Publish a list of persons" in docs/guides/publishing-a-table.md'
+    )
+
+
+def describe_lookalike(name: str, *, is_published: bool = False) -> str:
+    """Ask about a field whose cells look like the resident number."""
+    if_so = (
+        "withdraw the dataset and publish it again with that as a resident subject field. It is "
+        "not released until you answer"
+        if is_published
+        else "declare it as a resident subject field, or these persons will not see who accessed "
+        "their data"
+    )
+    return (
+        f"{name}: does it hold the resident number? Its values look like it. If so, {if_so}. "
+        f"If not, {_describe_denial([name])}"
+    )
+
+
+def describe_unchecked(names: Sequence[str]) -> str:
+    """Ask about fields that this node cannot read, but the department's other nodes may."""
+    return (
+        f"{', '.join(names)}: does one of them hold the resident number? This node cannot read "
+        "them, but the department's other nodes may serve them. Try again when it can. If none "
+        f"does, you can also {_describe_denial(names)}"
     )
 
 
@@ -53,4 +42,12 @@ def describe_primary_choice(local: str, resident: str) -> str:
     return (
         f"{local}: does it belong to the person in {resident}? If so, make {resident} the subject "
         f"field and {local} a further identifier, so that she also sees lookups by {local}"
+    )
+
+
+def _describe_denial(names: Sequence[str]) -> str:
+    quoted = ", ".join(f'"{name}"' for name in names)
+    return (
+        f'add `"not_resident_numbers": [{quoted}]` to the description, or in the console say so '
+        'under "Further identifiers"'
     )

@@ -11,6 +11,8 @@ before releasing it.
 | convert values and evaluate conditions            | `coercion`                              |
 | read and look up identifiers                      | `subject_fields`                        |
 | count the resident numbers that lookups miss      | `number_columns`                        |
+| find resident numbers that nobody would tag       | `undeclared_numbers`                    |
+| find them inside text; read a sample              | `embedded_numbers`, `samples`           |
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `drivers`, `sql_errors`          |
 | their types and character sets                    | `sql_columns`, `charsets`               |

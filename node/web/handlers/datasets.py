@@ -7,6 +7,7 @@ from collections.abc import Collection
 import msgspec
 
 from contracts import catalogue
+from contracts.consortium import list_serving_nodes
 from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
 from contracts.grants import Grant, get_grant
 from contracts.resident_number import get_patterns
@@ -17,7 +18,8 @@ from ledger.translations import to_translations
 from node.gateway.drafting.datasets import infer_draft
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.review import check_expressions
-from node.gateway.drafting.source_checks import SourceCheck, examine_source
+from node.gateway.drafting.source_checks import SourceCheck, examine_source, list_added_candidates
+from node.gateway.drafting.subject_checks import describe_unchecked
 from node.gateway.sources.base import SourceDataError, SourceUnavailable
 from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import in_thread
@@ -108,7 +110,10 @@ async def change_dataset(
 
 
 async def _examine_source(
-    department: DepartmentContext, name: str, description: catalogue.Description
+    department: DepartmentContext,
+    name: str,
+    description: catalogue.Description,
+    unanswered: Collection[str],
 ) -> SourceCheck:
     sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
@@ -120,7 +125,38 @@ async def _examine_source(
         return SourceCheck(warnings=await _service_warnings(department, name, description.service))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
     patterns = get_patterns(department.node.view())
-    return await sources.run_in_thread(examine_source, source, name, description, current, patterns)
+    check = await sources.run_in_thread(
+        examine_source, source, name, description, current, patterns, unanswered
+    )
+    # Only this node would know that it must withhold an unchecked field.
+    has_siblings = len(list_serving_nodes(department.node.view(), department.name)) > 1
+    added = list_added_candidates(description, current) - dict(description.subject_kinds).keys()
+    names = added.intersection(unanswered).difference(check.checked)
+    if names and patterns and has_siblings and not check.is_complete:
+        return check._replace(refusals=[*check.refusals, describe_unchecked(sorted(names))])
+    return check
+
+
+def _list_unanswered(
+    department: DepartmentContext,
+    offer: DatasetBody,
+    description: catalogue.Description,
+    unchecked: frozenset[str],
+) -> frozenset[str]:
+    """Return the fields of which the steward has not said whether they hold the resident number.
+
+    Args:
+        unchecked: The published fields that the node could not examine so far.
+    """
+    for name in offer.not_resident_numbers:
+        if name not in description.fields_by_name or offer.subject_kinds.get(name) == "resident":
+            detail = f"not_resident_numbers: {name} is not a field, or is declared as resident"
+            raise Problem("invalid-request", detail)
+    if offer.delivery != "nodes":
+        return frozenset()
+    current = catalogue.get_dataset(department.node.view(), department.name, offer.name)
+    names = unchecked.intersection(description.fields_by_name)
+    return names.union(list_added_candidates(description, current)) - {*offer.not_resident_numbers}
 
 
 def _declare_nested_fields(
@@ -215,18 +251,31 @@ async def _write_dataset(
         retention_ms=offer.retention_ms,
     )
     check_scope(token, f"{department.name}/{offer.name}")
+    store = department.vault.unchecked_fields
+    stored = await in_thread(store.get, offer.name)
+    unanswered = _list_unanswered(department, offer, description, stored)
     check = SourceCheck()
     if offer.delivery == "nodes":
-        check = await _examine_source(department, offer.name, description)
+        check = await _examine_source(department, offer.name, description, unanswered)
     is_retry = options.key and department.signer.find_first_attempt(token.name, options.key)
-    obstacles = [*check.refusals, *(() if skip_source_check else check.errors)]
+    waived = check.errors if skip_source_check else offer.accepted_warnings
+    obstacles = [*check.refusals, *(each for each in check.errors if each not in waived)]
     if obstacles and not (options.dry_run or is_retry):
         raise Problem("source-check-failed", ". ".join(obstacles))
     description = _declare_nested_fields(department, offer, description, check)
+    unchecked = unanswered.difference(check.checked, offer.subject_kinds)
+    if not options.dry_run and not unchecked <= stored:  # first, as the outcome may stay unknown
+        await store.put(offer.name, stored := stored | unchecked)
     result = await _write_offer(department, token, options, kind, body, description)
     warnings = [*check.refusals, *check.errors, *check.warnings]
     if isinstance(result, DryRunResult):  # the commands refuse to publish if it has warnings
-        return PublishDryRunResult(**result.model_dump(exclude={"warnings"}), warnings=warnings)
+        return PublishDryRunResult(
+            **result.model_dump(exclude={"warnings"}),
+            warnings=warnings,
+            refusals=list(check.refusals),
+        )
+    if unchecked != stored:
+        await store.put(offer.name, unchecked)
     return PublishResult(
         **result.model_dump(exclude={"warnings"}), warnings=[*warnings, *check.suggestions]
     )

@@ -97,8 +97,8 @@ PROBLEMS: dict[str, ErrorCode] = {
     ),
     "source-check-failed": InvalidRequest(
         "Nothing was published, because the check of the source failed.",
-        "Correct the source or the description, and try again. Unless resident numbers are "
-        "malformed, you can also skip the check (`skip_source_check=true` in the API).",
+        "Correct the source or the description, and try again. `skip_source_check=true` in the "
+        "API waives an outage or a mismatch, but no finding about resident numbers.",
         status=409,
     ),
     "source-failed": Failure(

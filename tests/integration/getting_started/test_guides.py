@@ -292,6 +292,7 @@ def publish_parking_permits(dev: DevConsortium, terminal: Terminal) -> None:
     assert_shows(shown, checked)
     vehicles = page_section("Publish a register with its own key", guide="publishing-a-table.md")
     assert "owner (resident number), plate (another number)" in terminal.run(vehicles)
+    terminal.run(page_section("Publish a list of persons", guide="publishing-a-table.md"))
     terminal.run(page_section("Correct malformed numbers", guide="publishing-a-table.md"))
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from support.console_client import console_session
+from support.console_client import console_session, tick_waiver
 from support.grant_variants import (
     AMENDABLE_PATHS,
     DESCRIPTION,
@@ -116,12 +116,13 @@ def test_change_of_dataset_shows_old_value_beside_new_one(tmp_path: Path) -> Non
         await publish_and_build_request(pair)
         form = {"title": "Residents", "subject": "id_number", "authoritative": "on"}
         form |= {"subject_kind": "resident"}
-        form |= {"classification": "personal", "sharing": "open", "skip_source_check": "on"}
+        form |= {"classification": "personal", "sharing": "open"}
         for field in DESCRIPTION.fields:
             form |= {f"type.{field.name}": field.type, f"meaning.{field.name}": field.meaning}
         names = [field.name for field in DESCRIPTION.fields]
         async with console_session(pair.provider, "steward") as visit:
             url = "/console/publish/tenants"
+            form |= tick_waiver(await visit(url, True, version="1", field=names, **form))
             page = await visit(url, stop_at_confirmation=True, version="1", field=names, **form)
         assert extract_terms(page.text) == (
             "Sharing class shared on request Changed Until now: shared subject to conditions"

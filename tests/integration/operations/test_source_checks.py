@@ -138,7 +138,32 @@ def test_api_asks_about_an_undeclared_resident_number(registry: Registry) -> Non
     body = offer("couples")
     body["fields"].append({"name": "spouse", "type": "text", "meaning": ""})
     assert "spouse: does it hold the resident number?" in registry.post(body).json()["detail"]
-    assert registry.run("publish", body, "--skip-source-check").exit_code == 0
+    for options in ([], ["--dry-run"]):
+        skipped = registry.run("publish", body, "--skip-source-check", *options)
+        assert skipped.exit_code != 0 and "not_resident_numbers" in skipped.output
+    assert registry.run("publish", body | {"not_resident_numbers": ["spouse"]}).exit_code == 0
+
+
+@pytest.mark.parametrize("cell", ['"[{""id"": ""SYN-2""}]"', "SYN-2;SYN-3", "Ben SYN-2"])
+@pytest.mark.parametrize("kind", ["none", "local", "resident"])
+def test_add_refuses_a_list_of_persons(registry: Registry, cell: str, kind: str) -> None:
+    options = ["--subject-field=person", "--subject-kind=resident", "--accept-malformed=9", "--yes"]
+    table = f"person,children\nSYN-1,{cell}\n"
+    result = registry.add("families", table, *options, f"--subject-kind=children={kind}")
+    assert result.exit_code != 0 and "SYN-2" not in result.stderr
+    assert "a table of its own" in result.output and "--field person" in result.output
+
+
+def test_add_answers_only_what_its_options_say(registry: Registry) -> None:
+    options = ["--subject-field=person", "--subject-kind=resident", "--yes"]
+    assert registry.add("later", "person,other,fax\nSYN-1,,1\n", *options).exit_code == 0
+    table = "person,other\nSYN-1,SYN-2\n"
+    assert "other: does it hold" in registry.add("later", table, "--yes").output
+    login = {"CONCORDAT_URL": registry.node.url, "CONCORDAT_TOKEN": registry.node.tokens["steward"]}
+    removed = CliRunner().invoke(main, ["dataset", "remove-field", "later", "fax"], env=login)
+    assert removed.exit_code == 0 and "other: does it hold" in removed.output
+    answered = registry.add("later", table, "--yes", "--subject-kind=other=none")
+    assert answered.exit_code == 0 and "does it hold" not in answered.output
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
+| `q` dataset           | plaintext: the names of its unchecked fields                  |
 | `#`                   | plaintext: `VERSION`                                          |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
@@ -53,6 +54,7 @@ from node.gateway.exchange.vault.restore_state import RestoreState
 from node.gateway.exchange.vault.scopes import ScopeRegistry
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.gateway.exchange.vault.subjects import SubjectStore
+from node.gateway.exchange.vault.unchecked_fields import UncheckedFieldStore
 from node.gateway.exchange.vault.write_calls import WriteCallStore
 from node.replication.credentials.identity import Identity
 from node.replication.storage.kv_store import FsyncTimer, KeyValueStore
@@ -166,6 +168,8 @@ class Vault:
         # How grants were used.
         self.field_usage = FieldUsageStore(storage, identity)
         self.charges = ChargeStore(storage, identity)
+        # What must not be released until a steward has answered.
+        self.unchecked_fields = UncheckedFieldStore(storage)
         # Where to continue after a restart or a restore.
         self.exchange_journal = ExchangeJournal(storage, self.entries, self.field_usage)
         self.write_journal = WriteJournal(storage)

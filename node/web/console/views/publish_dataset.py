@@ -1,9 +1,10 @@
 """The page that publishes or changes a dataset, based on the columns of its source."""
 
 import asyncio
+import hashlib
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, get_args
 
@@ -48,7 +49,12 @@ from node.web.handlers.datasets import (
 from node.web.handlers.grant_descriptions import get_department_title
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import DatasetBody, DatasetDraft, PublishDryRunResult
+from node.web.handlers.schemas.sharing import (
+    DatasetBody,
+    DatasetDraft,
+    PublishDryRunResult,
+    PublishResult,
+)
 from node.web.handlers.serializers import to_jsonable
 from node.web.handlers.submit import WriteOptions
 
@@ -67,6 +73,23 @@ class ColumnRow(NamedTuple):
     is_published: bool
     about: str
     kind: str
+
+
+class SourceCheckFailed(Problem):
+    """The findings about a source, which the form shows.
+
+    Attributes:
+        waiver: The value of "Publish anyway", which identifies each of them. Empty if one of them
+            cannot be waived.
+    """
+
+    def __init__(self, findings: Sequence[str], *, may_waive: bool) -> None:
+        super().__init__("source-check-failed", "\n".join(findings))
+        self.waiver = " ".join(map(_identify_finding, findings)) if may_waive else ""
+
+
+def _identify_finding(finding: str) -> str:
+    return hashlib.sha256(finding.encode()).hexdigest()[:16]
 
 
 async def _handle_publish(ctx: PageContext) -> PageResponse:
@@ -96,6 +119,7 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
     )
     if problem is not None and problem.code == "field-in-use":
         context["blocking_grants"] = await asyncio.to_thread(_list_blocking_grants, ctx, name)
+    context["waiver"] = problem.waiver if isinstance(problem, SourceCheckFailed) else ""
     status = 200 if problem is None else 422
     return ctx.render(
         "publish_dataset.html", status=status, problem=problem, warnings=warnings, **context
@@ -168,27 +192,27 @@ async def submit_dataset(
     check_version()
     body = await asyncio.to_thread(parse, dataset)
 
-    async def write(*, dry_run: bool) -> list[str]:
+    async def write(*, dry_run: bool) -> PublishResult | PublishDryRunResult:
         options = WriteOptions(wait="certified", dry_run=dry_run, key=key or None)
-        # The dry run takes the place of the handler's check.
         if version == "0":
-            result = await publish_dataset(department, token, body, options, skip_source_check=True)
-        else:
-            result = await change_dataset(
-                department, token, name, body, options, skip_source_check=True
-            )
-        if isinstance(result, PublishDryRunResult) and result.code == "field-in-use":
-            raise Problem("refused", result.detail or "", code=result.code)  # before confirming
-        return result.warnings
+            return await publish_dataset(department, token, body, options)
+        return await change_dataset(department, token, name, body, options)
 
     # An operator installs a service's file after the steward has uploaded it here.
-    if body.service is None and not is_retry and "skip_source_check" not in ctx.form:
-        warnings = await write(dry_run=True)
-        if warnings:
-            raise Problem("source-check-failed", "\n".join(warnings))
+    if body.service is None and not is_retry:
+        preview = await write(dry_run=True)
+        assert isinstance(preview, PublishDryRunResult), "it is a dry run"
+        if preview.code == "field-in-use":
+            raise Problem("refused", preview.detail or "", code=preview.code)  # before confirming
+        shown = str(ctx.form.get("skip_source_check", "")).split()
+        if preview.refusals or any(
+            _identify_finding(each) not in shown for each in preview.warnings
+        ):
+            raise SourceCheckFailed(preview.warnings, may_waive=not preview.refusals)
+        body = body.model_copy(update={"accepted_warnings": preview.warnings})
     await asyncio.to_thread(_confirm_dataset, ctx, body, dataset)
     check_version()  # reading the source can take seconds
-    return await write(dry_run=False)
+    return (await write(dry_run=False)).warnings
 
 
 def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | None) -> None:
@@ -223,8 +247,10 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         field_errors["change_field"] = ctx._(N_("Publish this field too, or select another one."))
     about = {field: str(form.get(f"about.{field}", "")) or None for field in selected}
     kinds = {subject: parse_kind(ctx, "subject_kind", field_errors)} if subject else {}
+    denied = [each for each in selected if each != subject and form.get(f"kind.{each}") == "none"]
     for field in selected:
-        if field != subject and (form.get(f"kind.{field}") or field in about.values()):
+        is_identifier = form.get(f"kind.{field}") and field not in denied
+        if field != subject and (is_identifier or field in about.values()):
             kinds[field] = parse_kind(ctx, f"kind.{field}", field_errors)
             about[field] = field
     accepted = str(form.get("accepted_malformed", "")).strip() or "0"
@@ -243,6 +269,7 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         ],
         "subject_field": subject or None,
         "subject_kinds": kinds,
+        "not_resident_numbers": denied,
         "accepted_malformed": 0 if field_errors else int(accepted),
     }
     return parse_offer(ctx, name, dataset, content, field_errors)
@@ -430,7 +457,7 @@ def _list_columns(
             is_selected=name in (form.getlist("field") if form else published),
             is_published=name in published,
             about=str((field.about if name in published else form.get(f"about.{name}")) or ""),
-            kind=kinds.get(name, "") if name in published else str(form.get(f"kind.{name}", "")),
+            kind=kinds.get(name) or str(form.get(f"kind.{name}", "")),
         )
         for name, field in (fields | published).items()
     ]

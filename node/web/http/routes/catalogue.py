@@ -233,9 +233,10 @@ async def publish_dataset(
     """Publish a new dataset of this department.
 
     Unless `skip_source_check` is true, nothing is written if the source is down, if its identifiers
-    cannot be read, if an undeclared field looks like the resident number, or if an API's test
-    records do not confirm its settings. More malformed resident numbers than `accepted_malformed`
-    are refused in either case.
+    cannot be read, or if an API's test records do not confirm its settings. `accepted_warnings`
+    waives single findings instead. Neither waives a field that lists persons, an undeclared one
+    that looks like the resident number and is not in `not_resident_numbers`, or more malformed
+    resident numbers than `accepted_malformed`.
 
     `warnings` lists these findings, and the fields that the source cannot supply. Except in a dry
     run, it also has advice, such as the SQL that creates an index that lookups lack.

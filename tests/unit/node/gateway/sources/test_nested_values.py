@@ -10,10 +10,10 @@ import pytest
 from support.databases import postgres
 
 from contracts.catalogue import SourceField
-from node.gateway.drafting.datasets import read_sample
 from node.gateway.sources.base import Source
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.nested_values import is_nested
+from node.gateway.sources.samples import read_sample
 from node.gateway.sources.sql import SqlSource
 
 VALUES = [[], {}, [{"id": 1}], {"id": 1}, ["Ada"], [1001], [-1.5, 2], [None, "Ada"], [[1]], [True]]

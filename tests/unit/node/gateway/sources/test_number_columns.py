@@ -12,7 +12,6 @@ from sqlalchemy import create_engine, text
 from support.databases import mariadb, postgres
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.drafting.subject_checks import list_lookalikes
 from node.gateway.sources.base import Notations, Source
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.number_columns import (
@@ -21,6 +20,7 @@ from node.gateway.sources.number_columns import (
     iter_malformed_cells,
 )
 from node.gateway.sources.sql import SqlSource
+from node.gateway.sources.undeclared_numbers import classify_columns
 
 NINE_DIGITS = ("[0-9]{9}",)
 BSN = SourceField("v", "text", "resident", NINE_DIGITS)
@@ -154,7 +154,8 @@ def test_sparse_undeclared_column_is_noticed_but_small_integers_are_not(
 ) -> None:
     fields = [SourceField("id", "integer"), SourceField("v", "integer")]
     with store(location, "bigint", [None] * 1_100 + [0, 0, 999990019]) as source:
-        assert list_lookalikes(source, fields, NINE_DIGITS) == fields[1:]
+        contents = classify_columns(source, fields, fields, NINE_DIGITS)
+    assert contents == {"id": "other", "v": "lookalike"}
 
 
 def test_undeclared_column_is_noticed_although_most_numbers_lost_a_zero(
@@ -162,4 +163,4 @@ def test_undeclared_column_is_noticed_although_most_numbers_lost_a_zero(
 ) -> None:
     fields = [SourceField("v", "integer")]
     with store(location, "bigint", [12345672, 23456783, 999990019]) as source:
-        assert list_lookalikes(source, fields, NINE_DIGITS) == fields
+        assert classify_columns(source, fields, fields, NINE_DIGITS) == {"v": "lookalike"}

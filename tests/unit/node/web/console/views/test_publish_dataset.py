@@ -10,7 +10,7 @@ import pytest
 from starlette.datastructures import FormData
 from support import event_loop
 from support.cluster import Cluster
-from support.console_client import console_session
+from support.console_client import console_session, tick_waiver
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field, get_dataset
@@ -20,7 +20,7 @@ from node.web.console.page_context import PageContext
 from node.web.console.views import publish_dataset as publishing
 from node.web.handlers.datasets import publish_dataset
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import DatasetBody, PublishResult
+from node.web.handlers.schemas.sharing import DatasetBody, PublishDryRunResult, PublishResult
 
 pytestmark = pytest.mark.slow
 
@@ -44,6 +44,7 @@ DESCRIPTION = Description(
     None,
     translations=(("de", "Brücken"), ("en", "Arches")),
 )
+NO_FINDINGS = PublishDryRunResult.model_construct(code=None, warnings=[], refusals=[])
 
 
 @pytest.fixture
@@ -54,14 +55,14 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
     async def publish(_: Any, __: Any, body: DatasetBody, options: Any, **_flags: bool) -> Any:
         if not options.dry_run:
             found.append(("publish", body))
-        return SimpleNamespace(warnings=[])
+        return NO_FINDINGS
 
     async def change(
         _: Any, __: Any, ___: str, body: DatasetBody, options: Any, **_flags: bool
     ) -> Any:
         if not options.dry_run:
             found.append(("change", body))
-        return SimpleNamespace(warnings=[])
+        return NO_FINDINGS
 
     monkeypatch.setattr(publishing, "publish_dataset", publish)
     monkeypatch.setattr(publishing, "change_dataset", change)
@@ -143,11 +144,12 @@ def test_form_preserves_input_and_co_approvers(
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau", "taxes": "Tax Office"})
     bootstrap_cluster(cluster, voters=["taxes"])
     form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
-    form |= {"approver": "housing", "version": "0", "title": "Bridges", "skip_source_check": "on"}
+    form |= {"approver": "housing", "version": "0", "title": "Bridges"}
 
-    async def warned(*given: Any, **options: Any) -> PublishResult:
+    async def warned(*given: Any, **options: Any) -> PublishResult | PublishDryRunResult:
         done = await publish_dataset(*given, **options)
-        assert isinstance(done, PublishResult)
+        if isinstance(done, PublishDryRunResult):
+            return done
         return done.model_copy(
             update={"warnings": ["there is no column span", "ADD INDEX (`a b`);"]}
         )
@@ -197,7 +199,7 @@ def test_form_preserves_input_and_co_approvers(
 @pytest.mark.parametrize(
     ("content", "reason", "remedy"),
     [
-        (None, "could not be checked", {"skip_source_check": "on"}),
+        (None, "could not be checked", {"skip_source_check": ""}),
         ("code\nSYN-1\nSYN-2\nSYN 3\n", "1 in code", {"accepted_malformed": "1"}),
     ],
 )
@@ -221,7 +223,7 @@ def test_source_is_checked_before_anything_is_written(
             page = await visit("/console/publish/people", **form)
             assert reason in page.text and f'name="{min(remedy)}"' in page.text
             assert get_dataset(department.node.view(), department.name, "people") is None
-            await visit("/console/publish/people", **form | remedy)
+            await visit("/console/publish/people", **form | remedy | tick_waiver(page))
             assert get_dataset(department.node.view(), department.name, "people") is not None
 
     event_loop.run(scenario())
