@@ -4,12 +4,15 @@ It selects only the required columns, with bound parameters.
 
 `drivers` runs the statements, and `sql_statements` builds them with their conditions. The node
 evaluates the conditions again, so the database may return more rows than match, but never fewer.
-LIMIT is pushed down only if all predicates are exact.
+LIMIT is pushed down only if all predicates are exact. `sql_emptiness` adds the test for an empty
+table.
 
 SQLite, PostgreSQL, MariaDB and MySQL have drivers of their own. Other databases are read through
 SQLAlchemy alone, with fewer conditions pushed down. Of those, only Firebird is tested.
 """
 
+import csv
+import io
 import re
 import threading
 import time
@@ -18,18 +21,18 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import sqlalchemy
 from cachetools import LRUCache
 from sqlalchemy import exc
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.sources import indexes, sql_columns, sql_errors, sql_statements
+from node.gateway.sources import indexes, sql_columns, sql_emptiness, sql_errors, sql_statements
 from node.gateway.sources.base import (
     DATABASE_CONCURRENCY,
     NO_NOTATIONS,
@@ -42,6 +45,7 @@ from node.gateway.sources.base import (
     Row,
     Source,
     SourceDataError,
+    SourceNotReached,
     SourceUnavailable,
     convert_and_filter,
     describe_row,
@@ -50,10 +54,13 @@ from node.gateway.sources.base import (
 )
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.drivers.base import Driver, Password, Select
+from node.gateway.sources.drivers.oracle import OracleDriver
 from node.gateway.sources.drivers.pool import ConnectionFailed
+from node.gateway.sources.drivers.sql_server import SqlServerDriver
 from node.gateway.sources.drivers.sqlite import SqliteDriver
 from node.gateway.sources.snapshots import CsvSnapshot, SnapshotColumn
 from node.gateway.sources.sql_columns import Table
+from node.gateway.sources.sql_emptiness import SubjectColumn
 from node.gateway.sources.sql_statements import Predicate
 from node.gateway.sources.subject_fields import (
     UNSUITABLE_TYPE,
@@ -72,7 +79,12 @@ KEY_LOOKUP_S = 0.5
 
 _CANCELLED: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
+_Item = TypeVar("_Item")
+
+_Subjects = tuple[SubjectColumn, ...] | None
+"""The columns of which a table needs one filled, or None if it may be empty."""
+
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool, _Subjects]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +94,13 @@ class _Statement:
     Attributes:
         constants: The parameters that have fixed values.
         order: The names of all parameters if the driver takes them by position, else None.
+        locking_text: See `Select`.
     """
 
     text: str
     constants: Mapping[str, Any]
     order: tuple[str, ...] | None
+    locking_text: str | None = None
 
     def bind(self, predicates: Sequence[Predicate], limit: int | None) -> Any:
         """Return the parameters in the form that the driver takes."""
@@ -166,7 +180,8 @@ class SqlSource(Source):
         """Yield the matching rows in the database's order."""
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
-        by_field = self._find_columns(table, required_fields(fields, query))
+        required = required_fields(fields, query)
+        by_field = self._find_columns(table, required)
         names = tuple(by_field.values())
         predicates = self._push_down(table, by_field, query)
         primary_key = tuple(column.name for column in table.columns if column.is_key)
@@ -175,8 +190,9 @@ class SqlSource(Source):
             is_exact = False  # the database also counts the placeholders that match
         limit = min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
 
+        subjects = self._list_subjects(table, (*query.published, *required))
         read = partial(self._read, table, predicates, limit)
-        with read(names, timeout_s) as raw:
+        with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
             yield from convert_and_filter(
                 fields,
                 raw,
@@ -215,8 +231,19 @@ class SqlSource(Source):
             yield None
             return
         predicates = self._push_down(table, by_field, query)
-        select = self._bind(table, tuple(by_field.values()), predicates, None, timeout_s)
-        with closing(self._copy(select)) as chunks:
+        subjects = self._list_subjects(table, (*query.published, *required))
+        names = tuple(by_field.values())
+
+        def run(timeout_s: float, subjects: _Subjects) -> closing[Generator[bytes, None, None]]:
+            select = self._bind(table, names, predicates, None, timeout_s, subjects)
+            return closing(self._copy(select))
+
+        def read_chunks() -> Generator[bytes, None, None]:
+            to_row = partial(_parse_first_row, width=len(names))
+            with self._run_unless_empty(run, table, names, subjects, timeout_s, to_row) as chunks:
+                yield from chunks
+
+        with closing(read_chunks()) as chunks:
             yield CsvSnapshot(chunks, columns)
 
     @contextmanager
@@ -242,9 +269,7 @@ class SqlSource(Source):
             with self._translate_errors():
                 self._driver.pool.renew()
         available = [column.name for column in self.describe()]
-        table = self._table_clause([])
-        select = sqlalchemy.select(sqlalchemy.text("1")).select_from(table)
-        self._fetch_value(select.where(sqlalchemy.false()))  # needs the privileges, but no row
+        self._fetch_value(self._select_nothing())
         for name in self._columns.values():
             find_column(name, available, source=self.name)
 
@@ -256,9 +281,10 @@ class SqlSource(Source):
         table = self._get_table()
         name = self._find_column(table, field).name
         clause, kind = self._table_clause([name]), table.kinds[name]
-        select = sql_statements.build_select(
-            self._dialect, clause, [name], table.kinds, [], is_limited=limit is not None
-        ).where(clause.c[name].is_not(None))
+        select = sql_statements.build_select(self._dialect, clause, [name], table.kinds, [])
+        select = select.where(clause.c[name].is_not(None))
+        if limit is not None:
+            select = sql_statements.limit_rows(self._dialect, select)
         has_shape = sql_statements.build_shape_test(self._dialect, clause.c[name], kind, shapes)
         skipped = 0
         if has_shape is not None:
@@ -317,9 +343,9 @@ class SqlSource(Source):
             table = self._table
             if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
                 previous, table = table, self._reflect_table()
-                if previous is None or previous.kinds != table.kinds:
+                if previous is None or replace(previous, reflected_s=table.reflected_s) != table:
                     self._statements = LRUCache(STATEMENTS_MAX)
-                    self._schema_changes += previous is not None
+                self._schema_changes += previous is not None and previous.kinds != table.kinds
                 self._table = table
             return table
 
@@ -345,6 +371,16 @@ class SqlSource(Source):
         if field.is_subject and not sql_columns.can_hold_identifiers(self._dialect, column, kind):
             raise SourceDataError(f"{self.name}: {name} {UNSUITABLE_TYPE}")
         return column
+
+    def _list_subjects(self, table: Table, fields: Iterable[SourceField]) -> _Subjects:
+        if self.may_be_empty:
+            return None
+        subjects = []
+        for field in dict.fromkeys(each for each in fields if each.is_subject):
+            with suppress(SourceDataError):  # it fails only the requests that read this field
+                name = self._find_column(table, field).name
+                subjects.append(SubjectColumn(name, self.notations.get_null_values(field)))
+        return tuple(subjects)
 
     def _push_down(
         self, table: Table, by_field: Mapping[str, str], query: Query
@@ -394,6 +430,44 @@ class SqlSource(Source):
             return None if advisor.uses_index(select) else advisor.describe_remedy(column)
 
     @contextmanager
+    def _run_unless_empty(
+        self,
+        run: Callable[[float, _Subjects], AbstractContextManager[Iterable[_Item]]],
+        table: Table,
+        names: tuple[str, ...],
+        subjects: _Subjects,
+        timeout_s: float,
+        to_row: Callable[[Any], Sequence[object]] = tuple,
+    ) -> Iterator[Iterable[_Item]]:
+        """Provide the result of one statement that also shows that the table is not empty.
+
+        The test may compute a whole view, and locks all partitions. There, the statement is first
+        tried without it, because an identifier in the first row shows the same.
+
+        Args:
+            run: Provides the columns `names` as rows, or as chunks of rows.
+            to_row: Returns the first row of such an item.
+        """
+        deadline_s = time.monotonic() + timeout_s
+        selected = [(each, names.index(each.name)) for each in subjects or () if each.name in names]
+        if table.is_plain or not (selected or subjects == ()):
+            with run(timeout_s, subjects) as result:
+                yield result
+            return
+        with run(timeout_s, None) as result:
+            items = iter(result)
+            if first := next(filter(None, items), None):
+                row = to_row(first)
+                if not subjects or any(each.is_identifier(row[i]) for each, i in selected):
+                    yield chain([first], items)
+                    return
+        try:
+            with run(deadline_s - time.monotonic(), subjects) as result:
+                yield result
+        except SourceNotReached as error:  # the first statement did reach it
+            raise SourceUnavailable(str(error), cause=error.cause) from None
+
+    @contextmanager
     def _read(
         self,
         table: Table,
@@ -401,10 +475,13 @@ class SqlSource(Source):
         limit: int | None,
         names: tuple[str, ...],
         timeout_s: float,
+        subjects: _Subjects = None,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide the given columns of the rows that satisfy the predicates."""
-        select = self._bind(table, names, predicates, limit, timeout_s)
+        select = self._bind(table, names, predicates, limit, timeout_s, subjects)
         with self._translate_errors(), self._driver.execute(select) as rows:
+            if subjects is not None:
+                rows = sql_emptiness.check_rows(self.name, self._dialect, rows)
             yield sql_columns.correct_values(
                 rows, self._dialect, [table.kinds[name] for name in names]
             )
@@ -430,14 +507,18 @@ class SqlSource(Source):
         predicates: Sequence[Predicate],
         limit: int | None,
         timeout_s: float,
+        subjects: _Subjects = None,
     ) -> Select:
-        statement = self._get_statement(table, names, predicates, is_limited=limit is not None)
+        has_literals = sql_statements.needs_literals(self._dialect, predicates)
+        get_statement = self._build_statement if has_literals else self._get_statement
+        statement = get_statement(table, names, predicates, subjects, is_limited=limit is not None)
         return Select(
             statement.text,
-            statement.bind(predicates, limit),
+            statement.bind([] if has_literals else predicates, limit),
             timeout_s,
             table.is_computed,
             _CANCELLED.get(),
+            statement.locking_text,
         )
 
     def _get_statement(
@@ -445,6 +526,7 @@ class SqlSource(Source):
         table: Table,
         names: tuple[str, ...],
         predicates: Sequence[Predicate],
+        subjects: _Subjects,
         *,
         is_limited: bool,
     ) -> _Statement:
@@ -453,20 +535,40 @@ class SqlSource(Source):
             names,
             tuple((each.column, each.operator, len(each.values)) for each in predicates),
             is_limited,
+            subjects,
         )
         with self._cache_lock:
             statement = self._statements.get(shape)
             if statement is None:
-                select = sql_statements.build_select(
-                    self._dialect,
-                    self._table_clause(names),
-                    names,
-                    table.kinds,
-                    predicates,
-                    is_limited=is_limited,
+                statement = self._statements[shape] = self._build_statement(
+                    table, names, predicates, subjects, is_limited=is_limited
                 )
-                statement = self._statements[shape] = self._compile(select)
         return statement
+
+    def _build_statement(
+        self,
+        table: Table,
+        names: tuple[str, ...],
+        predicates: Sequence[Predicate],
+        subjects: _Subjects,
+        *,
+        is_limited: bool,
+    ) -> _Statement:
+        dialect, clause = self._dialect, self._table_clause(table.kinds)
+        select: Any = sql_statements.build_select(dialect, clause, names, table.kinds, predicates)
+        if subjects is not None:
+            select = sql_emptiness.add_test(
+                dialect, select, clause, table, subjects, is_limited=is_limited
+            )
+        elif is_limited:
+            select = sql_statements.limit_rows(dialect, select)
+        locking_text = self._compile(self._select_nothing()).text if table.is_plain else None
+        return replace(self._compile(select), locking_text=locking_text)
+
+    def _select_nothing(self) -> sqlalchemy.Select[Any]:
+        """Build a statement that needs the table's privileges and lock, but reads no row."""
+        select = sqlalchemy.select(sqlalchemy.text("1")).select_from(self._table_clause([]))
+        return select.where(sqlalchemy.false())
 
     def _compile(self, select: sqlalchemy.Select[Any]) -> _Statement:
         compiled = select.compile(self._engine)
@@ -492,6 +594,14 @@ class SqlSource(Source):
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
+
+
+def _parse_first_row(chunk: bytes, *, width: int) -> Sequence[str]:
+    """Return the first row in a chunk of COPY, or blanks if it has a cell too long to parse."""
+    with suppress(csv.Error):
+        if row := next(csv.reader(io.StringIO(chunk.decode(errors="replace"), newline=""))):
+            return row
+    return [""] * width
 
 
 def _parse_url(text: str) -> sqlalchemy.URL:
@@ -521,7 +631,9 @@ def _create_driver(
         from node.gateway.sources.drivers.mariadb import MariadbDriver
 
         return MariadbDriver(url, password, source=source)
-    return SqliteDriver(url) if backend == "sqlite" else Driver(url, password)
+    if backend == "sqlite":
+        return SqliteDriver(url)
+    return {"oracle": OracleDriver, "mssql": SqlServerDriver}.get(backend, Driver)(url, password)
 
 
 def _describe_by_key(

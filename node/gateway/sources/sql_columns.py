@@ -91,6 +91,11 @@ POSTGRESQL_KINDS: Mapping[str, ColumnKind] = {
 }
 """The kind of each PostgreSQL base type. Unlisted types are `other`, and compared as printed."""
 
+_ORACLE_BINARY_KINDS: Mapping[str, ColumnKind] = {
+    "BINARY_FLOAT": "single",
+    "BINARY_DOUBLE": "float",
+}
+
 _POSTGRESQL_RELATIONS = """
     SELECT relname, pg_class.oid FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE nspname = %(schema)s AND relkind IN ('r', 'p', 'f', 'v', 'm')"""
@@ -99,11 +104,11 @@ _POSTGRESQL_RELATIONS = """
 # names of base types count.
 _POSTGRESQL_COLUMNS = f"""
     WITH RECURSIVE resolved AS (
-        SELECT attrelid, attnum, attname, atttypid, atttypmod
+        SELECT attrelid, attnum, attname, attcollation, atttypid, atttypmod
         FROM pg_attribute JOIN ({_POSTGRESQL_RELATIONS}) AS relation ON relation.oid = attrelid
         WHERE relname = %(name)s AND attnum > 0 AND NOT attisdropped
         UNION ALL
-        SELECT attrelid, attnum, attname, typbasetype, typtypmod
+        SELECT attrelid, attnum, attname, attcollation, typbasetype, typtypmod
         FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype = 'd'
     )
     SELECT
@@ -116,6 +121,15 @@ _POSTGRESQL_COLUMNS = f"""
             SELECT FROM pg_constraint
             WHERE conrelid = attrelid AND contype = 'p' AND attnum = ANY (conkey)
         ) AS is_key,
+        EXISTS (
+            SELECT FROM pg_index JOIN pg_opclass ON pg_opclass.oid = indclass[0]
+                JOIN pg_am ON pg_am.oid = opcmethod
+            WHERE indrelid = attrelid AND indkey[0] = attnum AND indcollation[0] = attcollation
+                AND amname = 'btree' AND opcdefault AND indisvalid AND indpred IS NULL
+                AND indoption[0] IN (0, 3)
+        ) AS is_indexed,
+        (SELECT relkind IN ('r', 'm') AND NOT relhassubclass FROM pg_class WHERE oid = attrelid)
+            AS is_plain,
         current_setting('server_encoding') AS encoding
     FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype != 'd' ORDER BY attnum
 """  # noqa: S608
@@ -133,6 +147,8 @@ def classify_type(dialect: str, declared: Any) -> ColumnKind:
             return "integer"
         case types.FLOAT() if dialect == "firebird":
             return "single"
+        case types.Float() if dialect == "oracle":  # its REAL and FLOAT are decimal numbers
+            return _ORACLE_BINARY_KINDS.get(type(declared).__name__, "decimal")
         case types.Float():
             return "single" if isinstance(declared, types.REAL) else "float"
         case types.Numeric():
@@ -164,6 +180,8 @@ class Table:
         reflected_s: When it was read, by the monotonic clock.
         charsets: The character set of each column.
         is_computed: Whether it is a MariaDB view or has generated columns.
+        is_plain: Whether it stores its rows itself, unlike a view or a parent of partitions.
+        indexed: The columns that PostgreSQL can read in order from an index.
     """
 
     reflected_s: float
@@ -171,6 +189,8 @@ class Table:
     kinds: Mapping[str, ColumnKind]
     charsets: Mapping[str, Charset]
     is_computed: bool = False
+    is_plain: bool = True
+    indexed: tuple[str, ...] = ()
 
 
 def reflect_table(
@@ -223,10 +243,11 @@ def _reflect_other_table(
         kinds[column] = classify_type(dialect, declared)
         by_column[column] = get_charset(dialect, declared)
         columns.append(Column(column, FIELD_TYPES.get(kinds[column]), str(declared), column in key))
-    if dialect == "sqlite" and name in inspector.get_view_names(schema):
+    is_view = name in inspector.get_view_names(schema) if dialect == "sqlite" else False
+    if is_view:
         # A view's column types come from its first SELECT; the others may differ.
         kinds = dict.fromkeys(kinds, "other")
-    return Table(time.monotonic(), tuple(columns), kinds, by_column)
+    return Table(time.monotonic(), tuple(columns), kinds, by_column, is_plain=not is_view)
 
 
 def get_charset(dialect: str, declared: Any) -> Charset:
@@ -250,7 +271,14 @@ def _reflect_postgresql_table(
         for row in rows
     )
     charset = charsets.POSTGRESQL.get(rows[0].encoding, charsets.UNKNOWN)
-    return Table(time.monotonic(), columns, kinds, dict.fromkeys(kinds, charset))
+    return Table(
+        time.monotonic(),
+        columns,
+        kinds,
+        dict.fromkeys(kinds, charset),
+        is_plain=rows[0].is_plain,
+        indexed=tuple(row.name for row in rows if row.is_indexed),
+    )
 
 
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
@@ -286,6 +314,7 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
         kinds,
         by_column,
         is_computed=bool(is_computed),
+        is_plain=not is_computed,
     )
 
 

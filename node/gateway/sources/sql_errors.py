@@ -8,12 +8,14 @@ from sqlalchemy import exc
 
 from node.gateway.sources.base import (
     WAL_REMEDY,
+    EmptySource,
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
 )
 from node.gateway.sources.coercion import UnconvertibleText
 from node.gateway.sources.drivers.pool import LOGIN_REJECTED, ConnectionFailed
+from node.gateway.sources.sql_emptiness import NEGATIVE_OFFSET
 from node.outbound.failures import FailureCause
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
@@ -37,6 +39,9 @@ _MYSQL_UNAVAILABLE = frozenset(
 _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1525, 1690, 1918, 3854])
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
 _MYSQL_LOCKED = 1205
+
+_LIBRARY_TIMEOUT = re.compile("DPY-4024|DPI-1067|HYT00|DB-Lib error message 20003|Timeout expired")
+"""Matches the timeouts of the libraries for Oracle and SQL Server."""
 
 _CONNECTION_FAILURES: dict[FailureCause, str] = {
     "unreachable": (
@@ -124,8 +129,15 @@ def _find_statement_error(
             "Have the database's administrator end the transaction that holds the lock."
         )
         return locked
-    if sqlstate == "57014" or code in _MYSQL_TIMEOUT or sqlite_code == sqlite3.SQLITE_INTERRUPT:
+    if (
+        sqlstate == "57014"
+        or code in _MYSQL_TIMEOUT
+        or sqlite_code == sqlite3.SQLITE_INTERRUPT
+        or _LIBRARY_TIMEOUT.search(text)
+    ):
         return unavailable(f"{name}: the query timed out", cause="timeout")
+    if sqlstate == NEGATIVE_OFFSET:
+        return EmptySource(name)
     if sqlstate in ("22021", "22P05"):
         return SourceDataError(f"{name}: a value {UnconvertibleText.PROBLEM}")
     is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249

@@ -17,9 +17,9 @@ SQLite can store such values, so its predicates accept all of them.
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from uuid import UUID
 
 import sqlalchemy
@@ -49,14 +49,19 @@ from node.gateway.sources.subject_fields import select_integers
 _SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
 """The databases whose rules of comparison are known."""
 
-OPERANDS_MAX = 1_000
-"""The most operands in a predicate for another database. Oracle accepts no longer list."""
+LIST_OPERANDS_MAX = 1_000
+"""The length at which a list is split for another database. Oracle accepts no longer one."""
+
+SQL_SERVER_OPERANDS_MAX = 2_000
+"""The most operands that SQL Server gets as parameters, of which it accepts 2,100 in all."""
 
 MYSQL_DIGITS_MAX = 65
 """Number of digits beyond which MariaDB and MySQL may truncate an operand."""
 
-FIREBIRD_CHARACTERS_MAX = 255
-"""Length of the type that strings are cast to when they are sent to Firebird."""
+CAST_CHARACTERS_MAX = 255
+"""Length of the type that strings are cast to when they are sent to another database."""
+
+_Select = TypeVar("_Select", bound=sqlalchemy.GenerativeSelect)
 
 
 class Predicate(NamedTuple):
@@ -157,9 +162,7 @@ def _text_predicate(
     if dialect == "mysql" and "" in values:  # an ENUM's index omits invalid values, which are ""
         prefix = "text "
     variants, is_complete = unicode_variants(values)
-    if not is_supported and len(variants) > OPERANDS_MAX:
-        return None
-    if dialect == "firebird" and any(len(each) > FIREBIRD_CHARACTERS_MAX for each in variants):
+    if not is_supported and any(len(each) > CAST_CHARACTERS_MAX for each in variants):
         return None
     storable = tuple(filter(charset.can_store, variants))
     if is_complete and None not in map(charset.can_store, variants):
@@ -313,7 +316,7 @@ def _timestamp_predicate(
 
 
 def bind_values(predicates: Iterable[Predicate]) -> dict[str, Any]:
-    """Return the bind parameters for a statement with these predicates."""
+    """Return the bind parameters for a statement with these predicates, unless it has literals."""
     return {
         f"value_{index}_{number}": value
         for index, predicate in enumerate(predicates)
@@ -327,29 +330,49 @@ def build_select(
     selected: Sequence[str],
     kinds: Mapping[str, ColumnKind],
     predicates: Sequence[Predicate],
-    *,
-    is_limited: bool,
 ) -> sqlalchemy.Select[Any]:
-    """Build the SELECT statement for the given columns and predicates.
-
-    Args:
-        is_limited: Whether to add a parameter for LIMIT.
-    """
+    """Build the SELECT statement for the given columns and predicates."""
     select = sqlalchemy.select(
         *(_select_expression(dialect, table.c[name], kinds[name]) for name in selected)
     )
+    has_literals = needs_literals(dialect, predicates)
     for index, predicate in enumerate(predicates):
-        names = [f"value_{index}_{number}" for number in range(len(predicate.values))]
-        binds: list[Any] = [sqlalchemy.bindparam(name) for name in names]
-        column = table.c[predicate.column]
-        select = select.where(
-            _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
-        )
-    if is_limited and dialect == "mssql":  # its LIMIT requires an ORDER BY
-        select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
-    if is_limited:
-        select = select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
+        column, kind = table.c[predicate.column], kinds[predicate.column]
+        operands = [
+            sqlalchemy.literal_column(_write_sql_server_literal(value))
+            if has_literals
+            else cast_operand(dialect, sqlalchemy.bindparam(f"value_{index}_{number}"), kind)
+            for number, value in enumerate(predicate.values)
+        ]
+        select = select.where(_where_clause(dialect, column, kind, predicate.operator, operands))
     return select
+
+
+def limit_rows(dialect: str, select: _Select) -> _Select:
+    """Limit a statement to the number of rows in the parameter `row_limit`."""
+    if dialect == "mssql":  # its LIMIT requires an ORDER BY
+        select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
+    return select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
+
+
+def needs_literals(dialect: str, predicates: Iterable[Predicate]) -> bool:
+    """Return whether the operands are too many for parameters, and so are part of the statement."""
+    return dialect == "mssql" and sum(len(p.values) for p in predicates) > SQL_SERVER_OPERANDS_MAX
+
+
+def _write_sql_server_literal(value: str | int | date) -> str:
+    """Write an operand. A string, which is always ASCII, is hexadecimal unless it is plain."""
+    match value:
+        case str() if re.fullmatch("[0-9A-Za-z ./_-]*", value):
+            return f"'{value}'"
+        case str():
+            return f"CAST(0x{value.encode('ascii').hex()} AS VARCHAR({CAST_CHARACTERS_MAX}))"
+        case datetime():
+            declared = "DATETIMEOFFSET" if value.tzinfo else "DATETIME2"
+            return f"CAST('{value.isoformat()}' AS {declared})"
+        case date():
+            return f"CAST('{value.isoformat()}' AS DATE)"
+    return f"{value:d}"
 
 
 def build_shape_test(dialect: str, column: Any, kind: ColumnKind, shapes: Sequence[str]) -> Any:
@@ -391,6 +414,8 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
         return _as_number(column).label(None)
     if dialect == "mysql" and kind == "text":  # the driver would decode a computed ENUM as ASCII
         return _utf8(column).label(None)
+    if dialect == "oracle" and kind == "decimal":  # the driver would read a REAL as a float
+        return _as_number(column).label(None)
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
     if dialect == "mysql" and kind == "zoned":
@@ -423,10 +448,28 @@ def _as_number(column: Any) -> Any:
     return column + sqlalchemy.literal_column("0")
 
 
-def _cast_firebird_operand(bind: Any, kind: ColumnKind) -> Any:
-    """Give an operand a wide type. Otherwise it gets the column's, and fails unless it fits."""
-    if kind in STRING_KINDS:
-        return sqlalchemy.cast(bind, types.VARCHAR(FIREBIRD_CHARACTERS_MAX))
+class _OracleChar(types.UserDefinedType[str]):
+    """CHAR in a cast, where SQLAlchemy would write VARCHAR2 for its own type."""
+
+    cache_ok = True
+
+    def get_col_spec(self, **_: object) -> str:
+        return f"CHAR({CAST_CHARACTERS_MAX})"
+
+
+def cast_operand(dialect: str, bind: Any, kind: ColumnKind) -> Any:
+    """Give a parameter a type with which the database compares the column as it is stored.
+
+    SQL Server's libraries send NVARCHAR, to which it would convert a VARCHAR column instead of
+    using its index. Oracle ignores padding only if both sides are CHAR. Firebird would give the
+    parameter the column's type, and fail unless it fits.
+    """
+    if dialect in ("mssql", "firebird") and kind in STRING_KINDS:
+        return sqlalchemy.cast(bind, types.VARCHAR(CAST_CHARACTERS_MAX))
+    if dialect == "oracle" and kind == "padded":
+        return sqlalchemy.cast(bind, _OracleChar())
+    if dialect != "firebird":
+        return bind
     if kind in ("decimal", *FLOAT_KINDS):
         return sqlalchemy.cast(bind, types.DOUBLE_PRECISION)
     return sqlalchemy.cast(bind, types.BIGINT) if kind == "integer" else bind
@@ -454,15 +497,13 @@ def _where_clause(
         return _has_non_ascii(dialect, column)
     if not binds:
         return sqlalchemy.literal_column("0 = 1")  # not every database has FALSE
-    if dialect == "firebird":
-        binds = [_cast_firebird_operand(bind, kind) for bind in binds]
     left = column
     if dialect == "sqlite" and kind == "other":
         left = _without_index(column)
     elif kind in ("bit", "bits_or_year"):  # the year 24 would equal 2024
         left = _as_number(column)
-    elif kind == "padded" and dialect not in ("postgresql", "firebird"):
-        left = sqlalchemy.func.rtrim(column)  # Oracle would compare the padding
+    elif kind == "padded" and dialect not in ("postgresql", "firebird", "oracle", "mssql"):
+        left = sqlalchemy.func.rtrim(column)  # an unknown database may compare the padding
     operator = predicate_operator.removeprefix("text ").removesuffix("+")
     if predicate_operator.startswith("text "):
         left = _binary_collated(dialect, left, kind)
@@ -470,7 +511,9 @@ def _where_clause(
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
     elif operator == "in":
-        clause = left.in_(binds)
+        size = len(binds) if dialect in _SUPPORTED_DIALECTS else LIST_OPERANDS_MAX
+        lists = [binds[start : start + size] for start in range(0, len(binds), size)]
+        clause = sqlalchemy.or_(*map(left.in_, lists))
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
     if predicate_operator[-1] == "+":

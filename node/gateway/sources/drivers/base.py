@@ -22,6 +22,9 @@ RESPONSE_TIMEOUT_S = 5
 LOCK_TIMEOUT_RATIO = 0.9
 """The wait for a lock ends before the statement's timeout, so that the error names the cause."""
 
+TIMEOUT_MS_MAX = 2**31 - 1
+"""The largest timeout that PostgreSQL and the libraries accept."""
+
 CANCEL_POLL_S = 0.1
 """Interval at which a running statement is checked for cancellation, in seconds."""
 
@@ -37,6 +40,7 @@ class Select:
         parameters: By name or by position, as the database's library expects them.
         is_computed: See `sql_columns.Table`.
         cancelled: Interrupts the statement when it is set.
+        locking_text: A simpler statement that takes the same locks, without parameters.
     """
 
     text: str
@@ -44,6 +48,7 @@ class Select:
     timeout_s: float
     is_computed: bool = False
     cancelled: threading.Event | None = None
+    locking_text: str | None = None
 
 
 class Driver:
@@ -97,12 +102,12 @@ class Driver:
 
         The rows are valid only if the context is left without an error.
         """
-        with (
-            self._connect(select) as connection,
-            closing(get_native(connection).cursor()) as cursor,
-        ):
-            cursor.execute(select.text, select.parameters)
-            yield cursor
+        with self._connect(select) as connection:
+            native = get_native(connection)
+            self._set_response_timeout(native, select.timeout_s)
+            with closing(native.cursor()) as cursor:
+                cursor.execute(select.text, select.parameters)
+                yield cursor
 
     def copy(self, select: Select) -> Generator[bytes, None, None]:
         """Like `execute`, but yield the rows as chunks of CSV, which may be empty."""

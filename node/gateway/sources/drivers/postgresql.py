@@ -33,6 +33,7 @@ from node.gateway.sources.drivers.base import (
     LOCK_TIMEOUT_RATIO,
     PING_TIMEOUT_S,
     RESPONSE_TIMEOUT_S,
+    TIMEOUT_MS_MAX,
     Driver,
     Password,
     RawRows,
@@ -47,9 +48,6 @@ COPY_CHUNK_BYTES = 256 * 1024
 
 KEEPALIVE_IDLE_S = 20
 """TCP keepalives hold a firewall open while an export waits for its first row."""
-
-TIMEOUT_MS_MAX = 2**31 - 1
-"""The largest `statement_timeout` that PostgreSQL accepts."""
 
 SILENT_HOST_S = 600.0
 """How long an address that did not respond is tried only after the others."""
@@ -248,7 +246,8 @@ def _take_locks(native: Any, select: Select) -> None:
     COPY and cursors take their snapshot before they wait for locks. A table that is reloaded with
     TRUNCATE meanwhile would appear empty.
     """
-    native.execute(f"DECLARE locks CURSOR FOR {select.text}", select.parameters)
+    parameters = () if select.locking_text else select.parameters
+    native.execute(f"DECLARE locks CURSOR FOR {select.locking_text or select.text}", parameters)
 
 
 def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:

@@ -16,7 +16,7 @@ from support.requirements import needs_file, skip_or_fail
 from support.source_values import ROUTES, check_values, make_fields, read_rows
 
 from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.sources.base import Source
+from node.gateway.sources.base import EmptySource, Notations, Source
 from node.gateway.sources.config import load_sources
 from node.gateway.sources.sql import SqlSource
 
@@ -149,3 +149,29 @@ def test_null_matches_in_every_column(register: Register) -> None:
         rows = source.read(fields=[field], query=Query(), **limits).rows
         found = source.read(fields=[field], query=Query((Condition(field, "=", None),)), **limits)
         assert list(found.rows) == [row for row in rows if row == (None,)]
+
+
+def test_lookup_of_many_persons_is_split_into_lists(register: Register) -> None:
+    source, _ = register
+    field = SourceField("id", "text", "resident", ("[0-9]{3}",))
+    query = Query((Condition(field, "in", tuple(f"{number:03}" for number in range(1, 1_000))),))
+    found = source.read(fields=[field], query=query, rows_max=9, bytes_max=99, timeout_s=30)
+    assert found.rows == (("007",), ("007",))
+
+
+@pytest.mark.usefixtures("register")
+@pytest.mark.parametrize("change", ["DELETE FROM register", "UPDATE register SET code = '-'"])
+def test_empty_table_fails(tmp_path: Path, change: str) -> None:
+    file = tmp_path / "registry.fdb"
+    create_register(file)
+    driver = importlib.import_module("firebird.driver")
+    with driver.connect(str(file), user="sysdba", charset="UTF8") as connection:
+        connection.execute_immediate(change)
+        connection.commit()
+    code = SourceField("code", "text", "local")
+    url = f"firebird+firebird://sysdba@/{file}?charset=UTF8"
+    notations = Notations(null_values=frozenset(["-", "longer than the column"]))
+    with closing(SqlSource("register", url=url, table="register", notations=notations)) as source:
+        for query in (Query(limit=1), Query((Condition(code, "=", "01"),))):
+            with pytest.raises(EmptySource):
+                source.read(fields=[code], query=query, rows_max=9, bytes_max=99, timeout_s=30)

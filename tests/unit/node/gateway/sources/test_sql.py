@@ -326,7 +326,7 @@ def test_sqlite_query_uses_index(
         assert (7,) in read(sqlite_source, [AGE], {"where": where})
         [select] = asked
         plan = connection.execute(f"EXPLAIN QUERY PLAN {select.text}", select.parameters).fetchall()
-    assert "SEARCH" in str(plan) and "SCAN" not in str(plan)
+    assert "SEARCH" in str(plan) and "SCAN residents" not in str(plan)
 
 
 def test_statement_is_bound_only_with_its_own_parameters(
@@ -352,9 +352,8 @@ OTHER_DIALECTS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type:
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
 def test_mssql_and_oracle_limit_rows(dialect: str) -> None:
     table = sqlalchemy.table("residents", sqlalchemy.column("age"))
-    select = sql_statements.build_select(
-        dialect, table, ("age",), {"age": "integer"}, [], is_limited=True
-    )
+    select = sql_statements.build_select(dialect, table, ("age",), {"age": "integer"}, [])
+    select = sql_statements.limit_rows(dialect, select)
     assert "row_limit" in select.compile(dialect=OTHER_DIALECTS[dialect]).params
 
 
@@ -375,10 +374,10 @@ def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -
         test = sql_statements.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, UNICODE)
         assert test is not None and not test.is_exact
         table = sqlalchemy.table("residents", sqlalchemy.column("name"))
-        select = sql_statements.build_select(
-            dialect, table, ("name",), {"name": kind}, [test], is_limited=False
-        )
-        assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHER_DIALECTS[dialect]))
+        select = sql_statements.build_select(dialect, table, ("name",), {"name": kind}, [test])
+        cast = "CHAR" if dialect == "oracle" else "VARCHAR"
+        text = str(select.compile(dialect=OTHER_DIALECTS[dialect]))
+        assert text.endswith(f"WHERE residents.name IN (CAST(:value_0_0 AS {cast}(255)))")
     assert (
         sql_statements.push_down(dialect, Condition(NAME, "=", ""), "name", "text", UNICODE) is None
     )
@@ -399,9 +398,9 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
         (SourceField("at", "timestamp"), "2024-01-31T08:15:00+00:00"),
         (SourceField("id", "text", "local"), "71"),
     ]
-    left = r"(t\.c|rtrim\(t\.c\))"
-    term = rf"(0 = 1|{left} ([<>=]+ \?|IN \(\?(, \?){{,999}}\)|BETWEEN \? AND \?))"
+    term = rf"(0 = 1|t\.c ([<>=]+ \?|IN \(\?(, \?){{,999}}\)|BETWEEN \? AND \?))"
     table = sqlalchemy.table("t", sqlalchemy.column("c"))
+    parameter = r"CAST\(:\w+ AS (VAR)?CHAR\(255\)\)|:\w+"
     statements = set()
     for kind, (field, value), operator in product(kinds, operands, ("=", "<", "in")):
         if (field.type, operator) == ("text", "<"):
@@ -409,13 +408,13 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
         count = 600 if value == "王" else 2  # it has two spellings
         condition = Condition(field, operator, (value,) * count if operator == "in" else value)
         if predicate := sql_statements.push_down(dialect, condition, "c", kind, UNICODE):
-            select = sql_statements.build_select(
-                dialect, table, ("c",), {"c": kind}, [predicate], is_limited=False
-            )
-            statements.add(re.sub(r":\w+", "?", str(select.compile(dialect=compiler))))
+            select = sql_statements.build_select(dialect, table, ("c",), {"c": kind}, [predicate])
+            statements.add(re.sub(parameter, "?", str(select.compile(dialect=compiler))))
     assert len(statements) > 5
     for statement in statements:
-        assert re.fullmatch(rf"SELECT t\.c\s+FROM t\s+WHERE {term}( OR {term})*", statement)
+        assert re.fullmatch(
+            rf"SELECT t\.c( \+ 0 AS anon_1)?\s+FROM t\s+WHERE {term}( OR {term})*", statement
+        )
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
@@ -449,6 +448,7 @@ def test_filter_agrees_with_reference_filter(
     path = tmp_path_factory.mktemp("sqlite") / "r.db"
     create_table(path, [(*row, None, None) for row in rows])
     source = SqlSource("residents", url=f"sqlite:///{path}", table="residents")
+    source.may_be_empty = not rows
     found = read(source, [NAME, AGE], {"where": {"age": {">=": least}, "name": {"in": [name, ""]}}})
     source.close()
     assert sorted(found) == sorted(row for row in rows if row[1] >= least and row[0] in (name, ""))
@@ -630,6 +630,7 @@ def test_postgres_streams_each_row_once_regardless_of_size(postgres: str, rows: 
         )
     engine.dispose()
     with closing(SqlSource("sizes", url=postgres, table="sizes")) as source:
+        source.may_be_empty = not rows
         found = source.stream(
             fields=[AGE, NAME], query=Query(), rows_max=rows, bytes_max=10**9, timeout_s=30
         )

@@ -1,36 +1,24 @@
 """Where a database compares differently from the node: columns that ignore case, and nulls."""
 
 import json
-import re
-from collections.abc import Iterator
-from contextlib import closing, nullcontext
-from itertools import count
 from pathlib import Path
 from threading import Event
 from typing import Any
 
 import pytest
-from sqlalchemy import create_engine
-from support.databases import mariadb, mysql, postgres
+from support.sql_tables import Database
+from support.sql_tables import database as database
 
 from contracts.catalogue import Query, SourceField, parse_query
 from node.gateway.sources.base import Notations, Source, SourceDataError
 from node.gateway.sources.export import write_export
 from node.gateway.sources.files import FileSource
-from node.gateway.sources.sql import SqlSource
 
 ID = SourceField("id", "integer")
 CODE = SourceField("v", "text", "local")
 NUMBER = SourceField("v", "text", "resident", ("[0-9]{4}",))
 UUID = "6f1e7a52-0000-4000-8000-00000000000a"
 
-POSTGRESQL_TYPES = """
-CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions;
-CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
-CREATE DOMAIN email AS extensions.citext CHECK (length(VALUE) > 5);
-CREATE DOMAIN code AS text COLLATE blind;
-CREATE DOMAIN guid AS uuid;
-"""
 MYSQL_COLUMNS = [
     "varchar(40) COLLATE utf8mb4_general_ci",
     "char(40) CHARACTER SET latin1",
@@ -48,59 +36,6 @@ TEXT_COLUMNS = {
     "mariadb": [*MYSQL_COLUMNS, "uuid"],
     "mysql": MYSQL_COLUMNS,
 }
-
-
-class Database:
-    def __init__(self, kind: str, url: str) -> None:
-        self.kind, self.url = kind, url
-        self._numbers = count()
-
-    def execute(self, *statements: str) -> None:
-        engine = create_engine(re.sub("^(mariadb|mysql):", r"\1+pymysql:", self.url))
-        with engine.begin() as connection:
-            for statement in statements:
-                connection.exec_driver_sql(statement)
-        engine.dispose()
-
-    def create_table(self, declared: str, *literals: str) -> str:
-        """Create a table with the columns `id` and `v`, and a view whose name adds `_view`."""
-        name = f"t{next(self._numbers)}"
-        self.execute(
-            f"CREATE TABLE {name} (id integer, v {declared})",
-            f"CREATE VIEW {name}_view AS SELECT * FROM {name}",
-            *(f"INSERT INTO {name} VALUES ({n}, {each})" for n, each in enumerate(literals)),
-        )
-        return name
-
-    def open(self, table: str, *null_values: str) -> closing[SqlSource]:
-        notations = Notations(null_values={"v": frozenset(null_values)} if null_values else {})
-        return closing(SqlSource("people", url=self.url, table=table, notations=notations))
-
-
-@pytest.fixture(
-    scope="module",
-    params=[
-        "sqlite",
-        pytest.param("postgresql", marks=pytest.mark.slow),
-        pytest.param("mariadb", marks=pytest.mark.slow),
-        pytest.param("mysql", marks=pytest.mark.interop),
-    ],
-)
-def database(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Database]:
-    file = tmp_path_factory.mktemp("sqlite") / "people.db"
-    servers: dict[str, Any] = {
-        "sqlite": lambda: nullcontext(f"sqlite:///{file}"),
-        "postgresql": postgres,
-        "mariadb": mariadb,
-        "mysql": mysql,
-    }
-    with servers[request.param]() as url:
-        database = Database(request.param, url)
-        if database.kind == "postgresql":
-            database.execute(POSTGRESQL_TYPES)
-        yield database
 
 
 def read(source: Source, query: Query) -> list[Any]:
