@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any
 
 import pytest
-from sqlalchemy import create_engine
+from sqlalchemy import NullPool, create_engine
 
 from node.gateway.sources.base import Notations
 from node.gateway.sources.sql import SqlSource
@@ -26,13 +26,19 @@ class Database:
     def __init__(self, kind: str, url: str) -> None:
         self.kind, self.url = kind, url
         self._numbers = count()
+        url = re.sub("^(mariadb|mysql):", r"\1+pymysql:", url)
+        self._engine = create_engine(url, poolclass=NullPool)
 
     def execute(self, *statements: str) -> None:
-        engine = create_engine(re.sub("^(mariadb|mysql):", r"\1+pymysql:", self.url))
-        with engine.begin() as connection:
+        with self._engine.begin() as connection:
             for statement in statements:
                 connection.exec_driver_sql(statement)
-        engine.dispose()
+
+    def select_ids(self, table: str, literal: str) -> list[int]:
+        """Return the rows in which the database itself finds a string."""
+        with self._engine.connect() as connection:
+            rows = connection.exec_driver_sql(f"SELECT id FROM {table} WHERE v = '{literal}'")
+            return list(rows.scalars())
 
     def create_table(self, declared: str, *literals: str) -> str:
         """Create a table with the columns `id` and `v`, and a view whose name adds `_view`."""

@@ -167,6 +167,9 @@ class SqlSource(Source):
             return sql_columns.is_numeric(self._dialect, self._find_column(table, field))
 
         check_numeric_lookups(query, is_numeric)
+        if "uuid" in table.kinds.values():
+            for condition in query.conditions:
+                self._check_uuids(table, condition, self._find_column(table, condition.field).name)
 
     def stream(
         self,
@@ -215,11 +218,12 @@ class SqlSource(Source):
         table = self._get_table(refresh=True)
         required = required_fields(fields, query)
         by_field = self._find_columns(table, required)
-        by_name = {column.name: column for column in table.columns}
         columns = {}
         for field in required if self._driver.can_copy else ():
             name = by_field[field.name]
-            if copy_type := sql_columns.get_copy_type(field, by_name[name], table.kinds[name]):
+            if copy_type := sql_columns.get_copy_type(
+                field, table.by_name[name], table.kinds[name]
+            ):
                 notation = self.notations.for_field(field)
                 columns[field.name] = SnapshotColumn(
                     type=copy_type,
@@ -365,12 +369,19 @@ class SqlSource(Source):
         return {field.name: self._find_column(table, field).name for field in fields}
 
     def _find_column(self, table: Table, field: SourceField) -> Column:
-        available = [column.name for column in table.columns]
-        name = find_column(self._columns.get(field.name, field.name), available, source=self.name)
-        column, kind = table.columns[available.index(name)], table.kinds[name]
+        name = self._columns.get(field.name, field.name)
+        if name not in table.by_name:
+            name = find_column(name, list(table.by_name), source=self.name)
+        column, kind = table.by_name[name], table.kinds[name]
         if field.is_subject and not sql_columns.can_hold_identifiers(self._dialect, column, kind):
             raise SourceDataError(f"{self.name}: {name} {UNSUITABLE_TYPE}")
         return column
+
+    def _check_uuids(self, table: Table, condition: Condition, column: str) -> None:
+        if table.kinds[column] == "uuid":
+            sql_statements.check_uuid_spelling(
+                condition, self.notations.spelling, is_uppercase=self._driver.has_uppercase_uuids
+            )
 
     def _list_subjects(self, table: Table, fields: Iterable[SourceField]) -> _Subjects:
         if self.may_be_empty:
@@ -390,6 +401,7 @@ class SqlSource(Source):
         for condition in query.conditions:
             column = by_field[condition.field.name]
             kind, charset = table.kinds[column], table.charsets[column]
+            self._check_uuids(table, condition, column)
             if condition.tests_null:
                 placeholders = self.notations.get_null_values(condition.field)
                 predicate = sql_statements.push_down_null(
@@ -406,6 +418,10 @@ class SqlSource(Source):
                 predicate = sql_statements.push_down(
                     self._dialect, stored, column, kind, charset, is_computed=table.is_computed
                 )
+            # Without its operators, PostgreSQL would compare citext with regard to case.
+            is_hidden = condition.field.is_subject and column in table.hidden_citext
+            if is_hidden and predicate and predicate.operator == "in":
+                predicate = predicate._replace(operator="lower in")
             predicates.append(predicate)
         return [each for each in predicates if each is not None]
 
@@ -417,6 +433,12 @@ class SqlSource(Source):
         operator = predicates[0].operator if predicates else None
         if operator == "in+":  # peculiar to this identifier
             return None
+        if operator == "lower in":
+            return (
+                f"No index can serve lookups in the column {column}, because the node's login does "
+                "not see the extension citext. Add its schema to that login's search_path, and "
+                "grant USAGE on it."
+            )
         if operator not in ("in", "mixed in"):
             return (
                 f"No index can serve lookups in the column {column}, because of its type. Store "
@@ -429,7 +451,6 @@ class SqlSource(Source):
             )
             return None if advisor.uses_index(select) else advisor.describe_remedy(column)
 
-    @contextmanager
     def _run_unless_empty(
         self,
         run: Callable[[float, _Subjects], AbstractContextManager[Iterable[_Item]]],
@@ -438,7 +459,7 @@ class SqlSource(Source):
         subjects: _Subjects,
         timeout_s: float,
         to_row: Callable[[Any], Sequence[object]] = tuple,
-    ) -> Iterator[Iterable[_Item]]:
+    ) -> AbstractContextManager[Iterable[_Item]]:
         """Provide the result of one statement that also shows that the table is not empty.
 
         The test may compute a whole view, and locks all partitions. There, the statement is first
@@ -448,24 +469,17 @@ class SqlSource(Source):
             run: Provides the columns `names` as rows, or as chunks of rows.
             to_row: Returns the first row of such an item.
         """
-        deadline_s = time.monotonic() + timeout_s
-        selected = [(each, names.index(each.name)) for each in subjects or () if each.name in names]
-        if table.is_plain or not (selected or subjects == ()):
-            with run(timeout_s, subjects) as result:
-                yield result
-            return
-        with run(timeout_s, None) as result:
-            items = iter(result)
-            if first := next(filter(None, items), None):
-                row = to_row(first)
-                if not subjects or any(each.is_identifier(row[i]) for each, i in selected):
-                    yield chain([first], items)
-                    return
-        try:
-            with run(deadline_s - time.monotonic(), subjects) as result:
-                yield result
-        except SourceNotReached as error:  # the first statement did reach it
-            raise SourceUnavailable(str(error), cause=error.cause) from None
+        if table.is_plain or subjects is None:
+            return run(timeout_s, subjects)
+        selected = [(each, names.index(each.name)) for each in subjects if each.name in names]
+        if subjects and not selected:
+            return run(timeout_s, subjects)
+
+        def has_identifier(item: _Item) -> bool:
+            row = to_row(item)
+            return not subjects or any(each.is_identifier(row[index]) for each, index in selected)
+
+        return _try_without_test(run, has_identifier, subjects, timeout_s)
 
     @contextmanager
     def _read(
@@ -594,6 +608,28 @@ class SqlSource(Source):
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
+
+
+@contextmanager
+def _try_without_test(
+    run: Callable[[float, _Subjects], AbstractContextManager[Iterable[_Item]]],
+    has_identifier: Callable[[_Item], bool],
+    subjects: _Subjects,
+    timeout_s: float,
+) -> Iterator[Iterable[_Item]]:
+    """Provide a result that starts with an identifier, or else read it again with the test."""
+    deadline_s = time.monotonic() + timeout_s
+    with run(timeout_s, None) as result:
+        items = iter(result)
+        first = next(filter(None, items), None)  # a chunk may be empty
+        if first is not None and has_identifier(first):
+            yield chain([first], items)
+            return
+    try:
+        with run(deadline_s - time.monotonic(), subjects) as result:
+            yield result
+    except SourceNotReached as error:  # the first statement did reach it
+        raise SourceUnavailable(str(error), cause=error.cause) from None
 
 
 def _parse_first_row(chunk: bytes, *, width: int) -> Sequence[str]:

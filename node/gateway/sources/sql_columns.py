@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import cached_property
 from typing import Any, Literal
 
 import sqlalchemy
@@ -130,6 +131,7 @@ _POSTGRESQL_COLUMNS = f"""
         ) AS is_indexed,
         (SELECT relkind IN ('r', 'm') AND NOT relhassubclass FROM pg_class WHERE oid = attrelid)
             AS is_plain,
+        typname = 'citext' AND NOT pg_type_is_visible(pg_type.oid) AS is_hidden_citext,
         current_setting('server_encoding') AS encoding
     FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype != 'd' ORDER BY attnum
 """  # noqa: S608
@@ -172,7 +174,7 @@ def classify_type(dialect: str, declared: Any) -> ColumnKind:
     return "other"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Table:
     """The reflected schema of a table.
 
@@ -182,6 +184,7 @@ class Table:
         is_computed: Whether it is a MariaDB view or has generated columns.
         is_plain: Whether it stores its rows itself, unlike a view or a parent of partitions.
         indexed: The columns that PostgreSQL can read in order from an index.
+        hidden_citext: The citext columns whose operators are not on PostgreSQL's search path.
     """
 
     reflected_s: float
@@ -191,6 +194,12 @@ class Table:
     is_computed: bool = False
     is_plain: bool = True
     indexed: tuple[str, ...] = ()
+    hidden_citext: tuple[str, ...] = ()
+
+    @cached_property
+    def by_name(self) -> Mapping[str, Column]:
+        """The columns by their exact names."""
+        return {column.name: column for column in self.columns}
 
 
 def reflect_table(
@@ -278,6 +287,7 @@ def _reflect_postgresql_table(
         dict.fromkeys(kinds, charset),
         is_plain=rows[0].is_plain,
         indexed=tuple(row.name for row in rows if row.is_indexed),
+        hidden_citext=tuple(row.name for row in rows if row.is_hidden_citext),
     )
 
 

@@ -67,11 +67,12 @@ def add_test(
     return limit_rows(dialect, union) if is_limited and can_limit_union else union
 
 
-def check_rows(source: str, dialect: str, rows: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
-    """Yield the rows of a statement with the test, without its column. Raises EmptySource."""
-    if dialect == "postgresql":
-        yield from rows
-        return
+def check_rows(source: str, dialect: str, rows: Iterable[Sequence[Any]]) -> Iterable[Sequence[Any]]:
+    """Return the rows of a statement with the test. Iterating over them raises EmptySource."""
+    return rows if dialect == "postgresql" else _remove_marker(source, rows)
+
+
+def _remove_marker(source: str, rows: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
     for *values, is_marker in rows:
         if is_marker:
             raise EmptySource(source)

@@ -26,7 +26,7 @@ import sqlalchemy
 from sqlalchemy import types
 from sqlalchemy.sql import expression, operators
 
-from contracts.catalogue import Condition
+from contracts.catalogue import Condition, QueryRefused
 from node.gateway.sources.charsets import Charset
 from node.gateway.sources.coercion import (
     DAY,
@@ -44,7 +44,7 @@ from node.gateway.sources.sql_columns import (
     TIMESTAMP_KINDS,
     ColumnKind,
 )
-from node.gateway.sources.subject_fields import select_integers
+from node.gateway.sources.subject_fields import expand_spellings, select_integers
 
 _SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
 """The databases whose rules of comparison are known."""
@@ -70,8 +70,8 @@ class Predicate(NamedTuple):
     Attributes:
         operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
             all non-ASCII strings. The prefix `text` compares the column as a string.
-            The prefix `null or` also accepts nulls. `mixed in` has both strings and numbers, for
-            a SQLite column that may hold either.
+            `lower in` compares in lowercase. The prefix `null or` also accepts nulls.
+            `mixed in` has both strings and numbers, for a SQLite column that may hold either.
         is_exact: Whether it accepts only rows that match the original condition.
     """
 
@@ -205,12 +205,34 @@ def _integer_code_predicate(dialect: str, column: str, values: Sequence[str]) ->
 
 def _uuid_predicate(dialect: str, column: str, values: Sequence[str]) -> Predicate | None:
     """Build an `in` predicate for a column of UUIDs, which have one spelling."""
-    if dialect not in ("postgresql", "mysql"):
+    if dialect not in ("postgresql", "mysql", "mssql"):
         return None
     uuids = tuple(filter(_is_uuid, map(str.lower, values)))
     if dialect == "mysql" and any(text[14] >= "8" and text[19:21] <= "80" for text in uuids):
         return None  # MariaDB rejects some of these versions and variants with a warning
     return Predicate(column, "in", uuids)
+
+
+def check_uuid_spelling(condition: Condition, spelling: str, *, is_uppercase: bool) -> None:
+    """Refuse a UUID that a database would find in a column of UUIDs, but the node would not.
+
+    Its rows cannot be served, because receipts and consents name an identifier as it is written.
+
+    Args:
+        spelling: That of the source's resident numbers.
+        is_uppercase: Whether the column's values arrive in capitals.
+    """
+    change_case = str.upper if is_uppercase else str.lower
+    field = condition.field
+    for operand in condition.without_null().operands if field.type == "text" else ():
+        stored = expand_spellings(Condition(field, "=", operand), spelling).operands
+        is_found = any(_is_uuid(each.lower()) and each == change_case(each) for each in stored)
+        if not is_found and re.match("[0-9a-fA-F]{32}", re.sub(r"[\s{}-]", "", operand)):
+            raise QueryRefused(
+                f"the source stores {field.name} as a UUID, so queries and row filters must write "
+                f"it in {'capitals' if is_uppercase else 'lowercase'}, with hyphens and without "
+                f"braces, as in {change_case('123e4567-e89b-42d3-a456-426614174000')}"
+            )
 
 
 def _is_uuid(text: str) -> bool:
@@ -491,6 +513,10 @@ def _where_clause(
     if predicate_operator.startswith("null or "):
         rest = predicate_operator.removeprefix("null or ")
         return sqlalchemy.or_(column.is_(None), _where_clause(dialect, column, kind, rest, binds))
+    if predicate_operator == "lower in":
+        lower = sqlalchemy.func.lower
+        binds = [lower(sqlalchemy.cast(bind, types.Text)) for bind in binds]
+        return _where_clause(dialect, lower(column), kind, "in", binds)
     if predicate_operator == "mixed in":
         return _where_clause(dialect, column, "text", "in", binds)
     if not binds and predicate_operator.endswith("+"):

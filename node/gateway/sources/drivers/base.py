@@ -59,10 +59,12 @@ class Driver:
         engine: Compiles statements, and opens the connections of `pool`.
         default_schema: The schema of a table whose configuration names none.
         can_copy: Whether the driver implements `copy`.
+        has_uppercase_uuids: Whether the library returns UUIDs as strings in capitals.
     """
 
     default_schema: str | None = None
     can_copy = False
+    has_uppercase_uuids = False
 
     def __init__(
         self,

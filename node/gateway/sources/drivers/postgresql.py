@@ -164,11 +164,12 @@ class PostgresqlDriver(Driver):
         # Pages are fetched before the pipeline's Sync is queued. Otherwise psycopg would wait for
         # its result too, and discard the error with which the server has ended the session.
         with self._reject_warnings(select) as native, _pipeline(native):
-            _take_locks(native, select)
-            native.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
+            commands = native.cursor()  # shared by the statements whose results are not read
+            _take_locks(commands, select)
+            commands.execute(f"DECLARE rows CURSOR FOR {select.text}", select.parameters)
             pages = fetch_pages(lambda count: native.execute(f"FETCH {count} FROM rows").fetchall())
             yield chain.from_iterable(pages)
-            native.execute("ROLLBACK")
+            commands.execute("ROLLBACK")
 
     def copy(self, select: Select) -> Generator[bytes, None, None]:
         """See `Driver.copy`."""
@@ -177,7 +178,7 @@ class PostgresqlDriver(Driver):
         statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv); CLOSE locks"
         deadline_s = time.monotonic() + select.timeout_s + 1.0
         with self._reject_warnings(select) as native, psycopg.ClientCursor(native) as cursor:
-            _take_locks(native, select)
+            _take_locks(native.cursor(), select)
             with cursor.copy(cursor.mogrify(statement, select.parameters)):
                 native.response_timeout_s = RESPONSE_TIMEOUT_S  # for aborting the statement
                 yield from _read_copy(native.pgconn, deadline_s)
@@ -240,14 +241,14 @@ def _pipeline(native: Any) -> Iterator[None]:
         raise
 
 
-def _take_locks(native: Any, select: Select) -> None:
+def _take_locks(cursor: Any, select: Select) -> None:
     """Take the locks that a statement needs by planning it, which skips unneeded partitions.
 
     COPY and cursors take their snapshot before they wait for locks. A table that is reloaded with
     TRUNCATE meanwhile would appear empty.
     """
     parameters = () if select.locking_text else select.parameters
-    native.execute(f"DECLARE locks CURSOR FOR {select.locking_text or select.text}", parameters)
+    cursor.execute(f"DECLARE locks CURSOR FOR {select.locking_text or select.text}", parameters)
 
 
 def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:

@@ -3,11 +3,18 @@
 import math
 from typing import Any
 
-from node.gateway.sources.drivers.base import TIMEOUT_MS_MAX, Driver
+import sqlalchemy
+
+from node.gateway.sources.drivers.base import TIMEOUT_MS_MAX, Driver, Password
 
 
 class SqlServerDriver(Driver):
     """A SQL Server database."""
+
+    def __init__(self, url: sqlalchemy.URL, password: Password = None) -> None:
+        """Create the engine."""
+        super().__init__(url, password)
+        self.has_uppercase_uuids = self.engine.driver == "pyodbc"
 
     def _set_response_timeout(self, native: Any, timeout_s: float) -> None:
         """Set the timeout of cursors that are opened later. Zero would mean none."""

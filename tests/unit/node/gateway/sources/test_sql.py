@@ -398,7 +398,7 @@ def test_mssql_and_oracle_receive_only_portable_sql(dialect: str) -> None:
         (SourceField("at", "timestamp"), "2024-01-31T08:15:00+00:00"),
         (SourceField("id", "text", "local"), "71"),
     ]
-    term = rf"(0 = 1|t\.c ([<>=]+ \?|IN \(\?(, \?){{,999}}\)|BETWEEN \? AND \?))"
+    term = r"(0 = 1|t\.c ([<>=]+ \?|IN \(\?(, \?){,999}\)|BETWEEN \? AND \?))"
     table = sqlalchemy.table("t", sqlalchemy.column("c"))
     parameter = r"CAST\(:\w+ AS (VAR)?CHAR\(255\)\)|:\w+"
     statements = set()

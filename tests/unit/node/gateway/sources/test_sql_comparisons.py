@@ -1,6 +1,7 @@
 """Where a database compares differently from the node: columns that ignore case, and nulls."""
 
 import json
+from contextlib import suppress
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -9,7 +10,7 @@ import pytest
 from support.sql_tables import Database
 from support.sql_tables import database as database
 
-from contracts.catalogue import Query, SourceField, parse_query
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.gateway.sources.base import Notations, Source, SourceDataError
 from node.gateway.sources.export import write_export
 from node.gateway.sources.files import FileSource
@@ -27,7 +28,7 @@ MYSQL_COLUMNS = [
     "varchar(40) COLLATE latin1_general_cs",
 ]
 TEXT_COLUMNS = {
-    "sqlite": ["text COLLATE NOCASE", "COLLATE NOCASE", "text"],
+    "sqlite": ["text COLLATE NOCASE", "COLLATE NOCASE", "text COLLATE RTRIM", "text"],
     "postgresql": [
         *("extensions.citext", "email", "code", "uuid", "guid"),
         *("varchar(40) COLLATE blind", "char(40) COLLATE blind"),
@@ -68,8 +69,46 @@ def test_collation_does_not_change_whom_a_lookup_finds(database: Database, suffi
         table = database.create_table(declared, f"'{UUID}'", f"'{UUID.upper()}'")
         with database.open(table + suffix) as source:
             assert read(source, where(resident, UUID.upper())) == [0, 1], declared
-            exact = [0, 1] if declared in ("uuid", "guid") else [0]
-            assert read(source, where(CODE, UUID)) == exact, declared
+
+
+def assert_agrees_or_fails(database: Database, table: str, requested: str) -> None:
+    own = database.select_ids(table, requested)
+    with database.open(table) as source, suppress(SourceDataError, QueryRefused):
+        assert read(source, where(CODE, requested)) == own, (table, requested)
+
+
+@pytest.mark.parametrize("suffix", ["", "_view"])
+def test_lookup_has_the_databases_result_or_fails(database: Database, suffix: str) -> None:
+    for declared in set(TEXT_COLUMNS[database.kind]) - {"uuid", "guid", "xml"}:
+        table = database.create_table(declared, "'Ada@Example.org'", "'Zoe Li '") + suffix
+        for requested in ("ada@example.org", "Ada@Example.org ", "Zoe Li", "ZOË LI", "Bob"):
+            assert_agrees_or_fails(database, table, requested)
+        with database.open(table) as source:
+            assert read(source, where(CODE, "Ada@Example.org")) == [0], declared
+            assert read(source, where(CODE, "Bob")) == [], declared
+
+
+def test_citext_ignores_case_outside_the_search_path(database: Database) -> None:
+    if database.kind == "postgresql":
+        with database.open(database.create_table("email", "'Ada@Example.org'")) as source:
+            with pytest.raises(SourceDataError, match="spelling"):
+                read(source, where(CODE, "ada@example.org"))
+            assert "search_path" in str(source._explain_lookup(Condition(CODE, "=", "a")))
+
+
+@pytest.mark.parametrize("field", [CODE, SourceField("v", "text")], ids=["lookup", "search"])
+def test_uuid_in_another_spelling_is_refused(database: Database, field: SourceField) -> None:
+    for declared in {"uuid", "guid"} & set(TEXT_COLUMNS[database.kind]):
+        with database.open(database.create_table(declared, f"'{UUID}'")) as source:
+            source.check_query(where(field, UUID), timeout_s=30)
+            assert read(source, where(field, {"in": [UUID, "no UUID"]})) == [0]
+            for spelled in (UUID.upper(), UUID.replace("-", ""), f"{{{UUID}}}"):
+                query = where(field, {"in": [UUID, spelled]})
+                with pytest.raises(QueryRefused, match="in lowercase, with hyphens"):
+                    source.check_query(query, timeout_s=30)
+                for route in (read, export):
+                    with pytest.raises(QueryRefused):
+                        route(source, query)
 
 
 @pytest.mark.parametrize("suffix", ["", "_view"])

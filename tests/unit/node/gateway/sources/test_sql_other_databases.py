@@ -17,7 +17,7 @@ from sqlalchemy.dialects import mssql, oracle, registry
 from sqlalchemy.dialects.mssql.base import MSDialect
 from sqlalchemy.dialects.oracle.base import OracleDialect
 
-from contracts.catalogue import Condition, Query, SourceField
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources import sql_columns, sql_errors
 from node.gateway.sources.base import EmptySource, SourceUnavailable
 from node.gateway.sources.sql import SqlSource
@@ -135,6 +135,20 @@ def test_sql_server_compares_the_column_as_stored(connect: Connect, declared: An
     source, server = connect("mssql+pyodbc", declared)
     assert look_up(source, CODE, "000001000") == (("000001000",),)
     assert server.text.endswith("WHERE debts.code IN (CAST(:value_0_0 AS VARCHAR(255)))")
+
+
+@pytest.mark.parametrize(
+    ("library", "spell"), [("pyodbc", str.upper), ("pymssql", str.lower)], ids=["pyodbc", "pymssql"]
+)
+def test_sql_server_uuid_is_written_as_it_arrives(
+    connect: Connect, library: str, spell: Any
+) -> None:
+    source, server = connect(f"mssql+{library}", mssql.UNIQUEIDENTIFIER())
+    uuid = spell("6f1e7a52-0000-4000-8000-00000000000a")
+    look_up(source, CODE, uuid)
+    assert server.text.endswith("WHERE debts.code IN (:value_0_0)")
+    with pytest.raises(QueryRefused, match="as a UUID"):
+        look_up(source, CODE, uuid.swapcase())
 
 
 @pytest.mark.parametrize(
