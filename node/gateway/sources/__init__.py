@@ -17,6 +17,7 @@ before releasing it.
 | SQL databases                                     | `sql`, `drivers`, `sql_errors`          |
 | their types and character sets                    | `sql_columns`, `charsets`               |
 | the SELECT statement of a query                   | `sql_statements`                        |
+| its test for an empty table                       | `sql_emptiness`                         |
 | indexes for lookups in SQL databases              | `indexes`                               |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | titles, notes and totals around a table           | `layouts`                               |

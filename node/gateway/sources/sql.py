@@ -669,7 +669,8 @@ def _create_driver(
         return MariadbDriver(url, password, source=source)
     if backend == "sqlite":
         return SqliteDriver(url)
-    return {"oracle": OracleDriver, "mssql": SqlServerDriver}.get(backend, Driver)(url, password)
+    others: dict[str, type[Driver]] = {"oracle": OracleDriver, "mssql": SqlServerDriver}
+    return others.get(backend, Driver)(url, password)
 
 
 def _describe_by_key(

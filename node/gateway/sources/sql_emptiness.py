@@ -63,7 +63,7 @@ def add_test(
     can_limit_union = dialect in ("sqlite", "mysql")
     if is_limited and not can_limit_union:
         select = sqlalchemy.select(limit_rows(dialect, select).subquery("found"))
-    union = sqlalchemy.union_all(marker, select.add_columns(literal_column("0")))
+    union: Any = sqlalchemy.union_all(marker, select.add_columns(literal_column("0")))
     return limit_rows(dialect, union) if is_limited and can_limit_union else union
 
 
@@ -110,6 +110,7 @@ def _has_identifier(dialect: str, other: Any, table: Table, subject: SubjectColu
         for blank in blanks:
             value = func.replace(value, _write_text(dialect, blank), _write_text(dialect, ""))
             placeholders = [each.replace(blank, "") for each in placeholders]
+        kind = "text"  # the result has no padding
         tests.append(func.char_length(value) > literal_column("0"))  # Oracle treats "" as NULL
     else:
         placeholders = []

@@ -26,6 +26,7 @@ import sqlalchemy
 from sqlalchemy import types
 from sqlalchemy.sql import expression, operators
 
+from common.identifiers import NumberFormat
 from contracts.catalogue import Condition, QueryRefused
 from node.gateway.sources.charsets import Charset
 from node.gateway.sources.coercion import (
@@ -44,7 +45,7 @@ from node.gateway.sources.sql_columns import (
     TIMESTAMP_KINDS,
     ColumnKind,
 )
-from node.gateway.sources.subject_fields import expand_spellings, select_integers
+from node.gateway.sources.subject_fields import select_integers
 
 _SUPPORTED_DIALECTS = ("sqlite", "postgresql", "mysql")
 """The databases whose rules of comparison are known."""
@@ -225,7 +226,7 @@ def check_uuid_spelling(condition: Condition, spelling: str, *, is_uppercase: bo
     change_case = str.upper if is_uppercase else str.lower
     field = condition.field
     for operand in condition.without_null().operands if field.type == "text" else ():
-        stored = expand_spellings(Condition(field, "=", operand), spelling).operands
+        stored = [operand, *NumberFormat(field.patterns, spelling).list_spellings(operand)]
         is_found = any(_is_uuid(each.lower()) and each == change_case(each) for each in stored)
         if not is_found and re.match("[0-9a-fA-F]{32}", re.sub(r"[\s{}-]", "", operand)):
             raise QueryRefused(
@@ -372,8 +373,9 @@ def build_select(
 
 def limit_rows(dialect: str, select: _Select) -> _Select:
     """Limit a statement to the number of rows in the parameter `row_limit`."""
-    if dialect == "mssql":  # its LIMIT requires an ORDER BY
+    if dialect == "mssql":  # it requires an ORDER BY, which a subquery keeps only with an OFFSET
         select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
+        select = select.offset(sqlalchemy.literal_column("0"))
     return select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
 
 

@@ -51,6 +51,8 @@ def postgresql_url() -> Iterator[str]:
         admin.execute(";".join(TABLES))
         admin.execute(f"CREATE USER reader PASSWORD '{PASSWORD}' IN ROLE pg_read_all_data")
         admin.execute("CREATE SCHEMA tax CREATE TABLE debts (person text)")
+        admin.execute("INSERT INTO tax.debts VALUES ('SYN-1')")
+        admin.execute("CREATE POLICY visible ON tax.debts USING (true)")
         admin.execute("ALTER TABLE tax.debts ENABLE ROW LEVEL SECURITY")
         [(rules,)] = admin.execute("SHOW hba_file")
         Path(rules).write_text("host all all all scram-sha-256\n")

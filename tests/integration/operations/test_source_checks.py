@@ -24,7 +24,7 @@ SCRIPTS = {
     "unreadable": "CREATE TABLE people (code); INSERT INTO people VALUES (x'00')",
     "patients": "CREATE TABLE people (code integer); INSERT INTO people VALUES (1001)",
     "couples": "CREATE TABLE people (code, spouse); INSERT INTO people VALUES ('SYN-1', 'SYN-2')",
-    "vanishing": "CREATE TABLE people (code text)",
+    "vanishing": "CREATE TABLE people (code text); INSERT INTO people VALUES ('SYN-1')",
 }
 """The SQL that creates each source's database, or None if the database is missing."""
 

@@ -342,6 +342,8 @@ def check_table(
             pairs = [(row[0], row[index + 1]) for row in stored]
             candidates = [*(row[index] for row in rows), *columns[index]]
             operands = [each for each in dict.fromkeys(candidates) if each is not None]
+            if column_types[index].declared == "uuid":  # any other spelling is refused
+                operands = [str(each).lower() for each in operands]
             if not operands:
                 continue
             searches: list[Any] = [("query", "=", operand) for operand in operands]

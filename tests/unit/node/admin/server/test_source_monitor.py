@@ -72,7 +72,9 @@ def test_running_node_notices_a_dropped_column_until_its_field_is_removed(
     monkeypatch.setattr(source_monitor, "published_fields", lambda *_: tuple(fields))
     monkeypatch.setattr(source_monitor, "PROBE_INTERVAL_S", 0.0)
     with closing(sqlite3.connect(file)) as database:
-        database.execute("CREATE TABLE permits (zone text, telefax text)")
+        database.executescript(
+            "CREATE TABLE permits (zone text, telefax text); INSERT INTO permits VALUES ('A', '1')"
+        )
         url, columns = f"sqlite:///{file}", {"fax": "telefax"}
         with closing(SqlSource("permits", url=url, table="permits", columns=columns)) as source:
             department = Mock(sources=SourceRegistry({"permits": source}))

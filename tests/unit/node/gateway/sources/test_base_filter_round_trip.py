@@ -121,9 +121,14 @@ def assert_every_spelling_is_found(source: Source, column: str) -> None:
     values = read(source, field, Query())
     for value in sorted(set(values) - {None})[:SPELLINGS_MAX]:
         number = normalize_text(value)
-        found = read(source, field, Query((Condition(field, "=", number),)))
         expected = [each for each in values if each is not None and normalize_text(each) == number]
-        assert sorted(found) == sorted(expected), column
+        try:
+            found = read(source, field, Query((Condition(field, "=", number),)))
+        except SourceDataError as error:  # the column's collation finds another spelling too
+            if "resembles" not in str(error) or set(values) <= {None, *expected}:
+                raise
+        else:
+            assert sorted(found) == sorted(expected), column
 
 
 def assert_round_trip(

@@ -7,7 +7,7 @@ SQLite runs those that it can.
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,7 +19,7 @@ from sqlalchemy.dialects.oracle.base import OracleDialect
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources import sql_columns, sql_errors
-from node.gateway.sources.base import EmptySource, SourceUnavailable
+from node.gateway.sources.base import EmptySource, SourceDataError, SourceUnavailable
 from node.gateway.sources.sql import SqlSource
 
 CODE = SourceField("code", "text", "local")
@@ -179,6 +179,14 @@ def test_timeout_is_reported_as_one(arguments: tuple[object, ...]) -> None:
     error = sql_errors.translate_error("debts", Exception(*arguments))
     assert isinstance(error, SourceUnavailable)
     assert error.cause == "timeout"
+
+
+def test_sql_server_limit_keeps_its_order_by(connect: Connect) -> None:
+    source, server = connect("mssql+pyodbc")
+    source._engine.dialect._supports_offset_fetch = True  # type: ignore[attr-defined]
+    with suppress(SourceDataError):  # SQLite does not know this syntax
+        source.read(fields=[CODE], query=Query(limit=1), rows_max=9, bytes_max=99, timeout_s=9)
+    assert re.search(r"ORDER BY \(SELECT NULL\)\s+OFFSET 0 ROWS\s+FETCH FIRST", server.text)
 
 
 @pytest.mark.parametrize("scheme", ["oracle+oracledb", "mssql+pyodbc"])
