@@ -63,7 +63,9 @@ def add_test(
     can_limit_union = dialect in ("sqlite", "mysql")
     if is_limited and not can_limit_union:
         select = sqlalchemy.select(limit_rows(dialect, select).subquery("found"))
-    union: Any = sqlalchemy.union_all(marker, select.add_columns(literal_column("0")))
+    union: sqlalchemy.CompoundSelect[Any] = sqlalchemy.union_all(
+        marker, select.add_columns(literal_column("0"))
+    )
     return limit_rows(dialect, union) if is_limited and can_limit_union else union
 
 

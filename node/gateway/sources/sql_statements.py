@@ -373,10 +373,11 @@ def build_select(
 
 def limit_rows(dialect: str, select: _Select) -> _Select:
     """Limit a statement to the number of rows in the parameter `row_limit`."""
-    if dialect == "mssql":  # it requires an ORDER BY, which a subquery keeps only with an OFFSET
-        select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
-        select = select.offset(sqlalchemy.literal_column("0"))
-    return select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
+    limit = sqlalchemy.bindparam("row_limit", type_=types.BigInteger())
+    # SQL Server's FETCH requires an ORDER BY, which SQLAlchemy would drop from a subquery.
+    if dialect == "mssql" and isinstance(select, sqlalchemy.Select):
+        return select.prefix_with(sqlalchemy.text("TOP (:row_limit)").bindparams(limit))
+    return select.limit(limit)
 
 
 def needs_literals(dialect: str, predicates: Iterable[Predicate]) -> bool:

@@ -181,12 +181,12 @@ def test_timeout_is_reported_as_one(arguments: tuple[object, ...]) -> None:
     assert error.cause == "timeout"
 
 
-def test_sql_server_limit_keeps_its_order_by(connect: Connect) -> None:
+def test_sql_server_limit_needs_no_order(connect: Connect) -> None:
     source, server = connect("mssql+pyodbc")
-    source._engine.dialect._supports_offset_fetch = True  # type: ignore[attr-defined]
     with suppress(SourceDataError):  # SQLite does not know this syntax
         source.read(fields=[CODE], query=Query(limit=1), rows_max=9, bytes_max=99, timeout_s=9)
-    assert re.search(r"ORDER BY \(SELECT NULL\)\s+OFFSET 0 ROWS\s+FETCH FIRST", server.text)
+    assert "FROM (SELECT TOP (:row_limit) debts.code" in server.text
+    assert server.parameters == {"row_limit": 1}
 
 
 @pytest.mark.parametrize("scheme", ["oracle+oracledb", "mssql+pyodbc"])
