@@ -5,7 +5,6 @@ Code that serves data never imports this package, as the import layers enforce.
 | to                                                | see             |
 |---------------------------------------------------|-----------------|
 | suggest the settings of a file source             | `file_settings` |
-| suggest a text file's encoding                    | `encodings`     |
 | find the table among a file's titles and notes    | `layouts`       |
 | find the rows inside a JSON object                | `json_rows`     |
 | notice rows that may be totals                    | `totals`        |

@@ -18,7 +18,6 @@ from node.errors import ConfigInvalid
 from node.gateway.drafting import layouts, totals
 from node.gateway.drafting.column_scans import Example, find_examples, find_sum_line
 from node.gateway.drafting.datasets import map_columns, name_fields
-from node.gateway.drafting.encodings import find_encodings
 from node.gateway.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
 from node.gateway.drafting.json_rows import find_row_paths
 from node.gateway.drafting.layouts import FileEnds, TableOutline
@@ -26,8 +25,9 @@ from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequire
 from node.gateway.sources.base import SourceDataError, get_codec
 from node.gateway.sources.config import load_sources
 from node.gateway.sources.csv_files import has_content, open_text, parse_records
-from node.gateway.sources.file_tables import InvalidFile
-from node.gateway.sources.files import SPREADSHEET_KINDS, FileSource
+from node.gateway.sources.encodings import find_encodings
+from node.gateway.sources.file_tables import SPREADSHEET_KINDS, InvalidFile
+from node.gateway.sources.files import FileSource
 from node.gateway.sources.layouts import Record
 from node.gateway.sources.locale_formats import DATES, NUMBERS, to_plain
 from node.gateway.sources.spreadsheets import iter_records, measure_sheet, read_sheet, read_sheets
@@ -155,7 +155,7 @@ def _read_text(path: Path, settings: dict[str, Any]) -> FileEnds:
     if "encoding" not in settings:
         encodings = find_encodings(path)
         if not encodings:
-            raise InvalidFile("its encoding is unknown; specify it")
+            raise InvalidFile("its encoding is unknown; save it as UTF-8 with a byte order mark")
         if len(encodings) > 1:
             raise AmbiguousSetting("encoding", encodings)
         [settings["encoding"]] = encodings

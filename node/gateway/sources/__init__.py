@@ -23,7 +23,7 @@ before releasing it.
 | titles, notes and totals around a table           | `layouts`                               |
 | keep a parsed file in memory                      | `memory_tables`                         |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
-| the encoding of a CSV file                        | `encodings`                             |
+| the plausible encodings of a CSV file             | `encodings`                             |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
 | locate rows in JSON; read and check a sheet       | `json_documents`, `workbooks`           |
 | HTTP APIs                                         | `http`, `http_reader`, `http_probe`     |

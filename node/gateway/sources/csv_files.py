@@ -3,6 +3,7 @@
 import codecs
 import csv
 import re
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -10,15 +11,15 @@ from itertools import islice
 from pathlib import Path
 from typing import TextIO
 
-from node.gateway.sources.file_tables import FileTable, InvalidFile, create_database
+from node.gateway.sources.encodings import UNICODE_START, find_encodings
+from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile, create_database
 from node.gateway.sources.layouts import Layout, Record
 from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
 
 DELIMITERS = (",", ";", "\t", "|")
 """The common delimiters, which drafts and errors suggest."""
 
-READ_CHARACTERS = 1024 * 1024
-"""Number of characters that are decoded at a time."""
+_ENCODING_REMEDY = "set encoding to the one that `concordat dataset propose` suggests"
 
 _SUBSTITUTE = "\ud800"
 """Stands for a delimiter of several characters. Decoded text never has a lone surrogate."""
@@ -35,7 +36,7 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
     Raises:
         InvalidFile: The file is malformed, or it contradicts the settings.
     """
-    _check_encoding(path, encoding)
+    check_encoding(path, encoding)
     try:
         with open_text(path, encoding) as file:
             above = parse_records(list(islice(file, layout.header_lines)), delimiter)
@@ -48,9 +49,20 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
             batches = encode_batches(TextRow(row.number, row.cells) for row in rows)
             stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
-        remedy = "set encoding to the one that `concordat dataset propose` suggests"
-        raise InvalidFile(f"it is not {encoding}; {remedy}") from None
-    return stored if all(names) else _without_blank_columns(stored)
+        raise InvalidFile(
+            f"it is not {encoding}; {_ENCODING_REMEDY}", InvalidFile.ENCODING
+        ) from None
+    traits = FileTraits(
+        headings=layout.list_headings(above),
+        final_line_break=None if layout.footer_lines else _ends_with_line_break(path),
+    )
+    return replace(stored if all(names) else _without_blank_columns(stored), traits=traits)
+
+
+def _ends_with_line_break(path: Path) -> bool:
+    with path.open("rb") as file:
+        file.seek(max(0, path.stat().st_size - 4))
+        return file.read().rstrip(b"\0").endswith((b"\n", b"\r"))  # also in UTF-16 and UTF-32
 
 
 def _without_blank_columns(table: FileTable) -> FileTable:
@@ -171,40 +183,23 @@ def advise_delimiter(names: Iterable[str], delimiter: str) -> str:
     return f"; if other characters separate the cells, set delimiter = {choices}" if others else ""
 
 
-def _check_encoding(path: Path, encoding: str) -> None:
+def check_encoding(path: Path, encoding: str) -> None:
     """Refuse a file that the declared encoding would decode without an error, but wrongly."""
     with path.open("rb") as file:
-        start = file.read(4)
+        start = file.read(4096)
     if start.startswith((b"PK\3\4", b"\x1f\x8b", b"\xd0\xcf\x11\xe0")):
         raise InvalidFile('it is an archive or a workbook; unpack it, or set kind, such as "xlsx"')
-    if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        if encoding not in ("utf-16", "utf-32"):
-            raise InvalidFile(f'it is not {encoding}; set encoding = "utf-16"')
-    elif not encoding.startswith("utf") and _is_utf8(path, encoding):
-        # Programs that write such files switch to UTF-8 without notice.
-        raise InvalidFile(f'it is not {encoding}; set encoding = "utf-8"')
-
-
-def _is_utf8(path: Path, declared: str) -> bool:
-    """Return whether a file is valid UTF-8 and contains non-ASCII characters.
-
-    Some GBK characters, such as `元`, are also valid two-byte UTF-8. Chinese, Japanese, Korean and
-    Thai characters take three bytes in UTF-8, so if the `declared` encoding is for those scripts,
-    at least one three-byte character must occur.
-    """
-    # Such an encoding decodes the two UTF-8 bytes of "£" to characters of its own script.
-    is_cjk_or_thai = min("£".encode().decode(declared, "replace")) > "\u07ff"
-    evidence = re.compile("[^\0-\u07ff]" if is_cjk_or_thai else "[^\0-\x7f]")
-    has_evidence = False
-    try:
-        with path.open(encoding="utf-8", newline="") as file:
-            while text := file.read(READ_CHARACTERS):
-                has_evidence = has_evidence or (
-                    not text.isascii() and evidence.search(text) is not None
-                )
-    except UnicodeDecodeError:
-        return False
-    return has_evidence
+    if encoding.startswith("utf-8") and not UNICODE_START.match(start.removeprefix(BOM_UTF8)):
+        return  # other encodings fail to decode
+    plausible = find_encodings(path, encoding)
+    if encoding in plausible:
+        return
+    remedy = "save it as UTF-8 with a byte order mark, and declare that"
+    if len(plausible) > 1:
+        remedy = _ENCODING_REMEDY
+    elif found := next(iter(plausible), None):
+        remedy = f'if its text is right in {found}, set encoding = "{found}". Otherwise, {remedy}'
+    raise InvalidFile(f"it does not seem to be {encoding}; {remedy}", InvalidFile.ENCODING)
 
 
 def _read_names(file: TextIO, delimiter: str) -> tuple[tuple[str, ...], int]:

@@ -72,7 +72,7 @@ def test_suggested_settings_read_the_rows(
 
 def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path) -> None:
     (tmp_path / "a.csv").write_bytes(STATISTICS.encode("gb18030"))
-    settings, fields, rows = propose(tmp_path / "a.csv", null_values=["-"])
+    settings, fields, rows = propose(tmp_path / "a.csv", encoding="gb18030", null_values=["-"])
     assert (settings["header_lines"], settings["footer_lines"]) == (3, 2)
     assert [(field["name"], field["title"]) for field in fields] == [
         ("column_1", "地区"),

@@ -7,7 +7,7 @@ import pytest
 from support.legacy_tables import LANGUAGES, make_table
 
 from node.gateway.sources.base import get_codec
-from node.gateway.sources.encodings import check_encoding
+from node.gateway.sources.csv_files import check_encoding
 from node.gateway.sources.file_tables import InvalidFile
 
 UNICODE = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
@@ -43,6 +43,12 @@ def test_correct_edition_in_a_rare_encoding_is_accepted(
     check(tmp_path, make_table(language, 200, change).encode(encoding, "ignore"), encoding)
 
 
+def test_legacy_encoding_instead_of_utf_16_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(InvalidFile) as refusal:
+        check(tmp_path, "name\nZoë\n".encode("cp1252"), "utf-16-le")
+    assert refusal.value.fault == InvalidFile.ENCODING
+
+
 @pytest.mark.parametrize("declared", ["utf-16-le", "utf-16"])
 def test_byte_order_mark_agrees_with_a_declared_byte_order(tmp_path: Path, declared: str) -> None:
     check(tmp_path, "\ufeffname\nZoë\n".encode("utf-16-le"), declared)
@@ -55,7 +61,7 @@ def test_unicode_instead_of_a_legacy_encoding_is_refused(
 ) -> None:
     advised = written.removesuffix("-sig")
     for rows in (1, 200):
-        with pytest.raises(InvalidFile, match=f'not {declared}; set encoding = "{advised}"'):
+        with pytest.raises(InvalidFile, match=f'be {declared}; .*set encoding = "{advised}"'):
             check(tmp_path, make_table(language, rows).encode(written), declared)
 
 
@@ -74,7 +80,7 @@ def test_little_utf_8_instead_of_gbk_is_refused(tmp_path: Path, text: str) -> No
     [("utf-8", "utf-16-le"), ("utf-16-be", "utf-16-le"), ("utf-16-le", "utf-8")],
 )
 def test_other_unicode_encoding_is_refused(tmp_path: Path, written: str, declared: str) -> None:
-    with pytest.raises(InvalidFile, match=f"it is not {declared}; set encoding"):
+    with pytest.raises(InvalidFile, match=f"does not seem to be {declared}"):
         check(tmp_path, "id,name\n1,Ada\n".encode(written), declared)
 
 
@@ -89,5 +95,5 @@ def test_evidently_other_legacy_encoding_is_refused(
     tmp_path: Path, language: str, declared: str
 ) -> None:
     content = make_table(language, 200).encode(LANGUAGES[language])
-    with pytest.raises(InvalidFile, match=f"it is not {get_codec(declared)}, but probably"):
+    with pytest.raises(InvalidFile, match=f"does not seem to be {get_codec(declared)}"):
         check(tmp_path, content, declared)

@@ -249,14 +249,13 @@ def test_exact_scientific_notation_is_accepted(tmp_path: Path) -> None:
         *(("euc_jp", "臓"), ("shift_jis", "ﾂｱ"), ("tis-620", "รถ")),
     ],
 )
-def test_accidentally_valid_utf_8_is_read_in_declared_encoding(
+def test_accidentally_valid_utf_8_is_refused_with_safe_advice(
     tmp_path: Path, encoding: str, text: str
 ) -> None:
     content = f"id,amount,name\n1,100,{text}\n"
     assert content.encode(encoding).decode("utf-8") != content
-    assert read(csv_source(tmp_path, content.encode(encoding), encoding=encoding), TEXT, {}) == [
-        text
-    ]
+    with pytest.raises(SourceDataError, match="save it as UTF-8 with a byte order mark"):
+        read(csv_source(tmp_path, content.encode(encoding), encoding=encoding), TEXT, {})
     with pytest.raises(SourceDataError, match='set encoding = "utf-8"'):
         read(csv_source(tmp_path, content, encoding=encoding), TEXT, {})
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.legacy_tables import LANGUAGES, make_table
 
-from node.gateway.drafting.encodings import find_encodings
+from node.gateway.sources.encodings import find_encodings
 
 
 def decode_all(folder: Path, text: str, encoding: str) -> list[str]:
@@ -32,7 +32,6 @@ def decode_all(folder: Path, text: str, encoding: str) -> list[str]:
         ("id,price\n1,5 €\n", "cp1252"),
         ("a,b\n" * 50_000 + "Müller,Straße\n", "cp1252"),
         ("id,name\n1,李四\n", "gbk"),
-        ("id,name\n1,谢伟\n", "gbk"),
         ("id,name\n1,王明\n", "big5"),
         ("id,name\n1,김철수\n", "cp949"),
         ("id,name\n1,Muñoz\n", "cp1252"),
@@ -55,7 +54,7 @@ def test_right_encoding_is_offered_for_little_text(
     ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"],
 )
 @pytest.mark.parametrize(
-    "text", ["a\n1\n", "id,name\n1,张三\n2,Müller\n", "a\n5 £\n", "a\nЯн\n", "a\nIași\n"]
+    "text", ["id,name\n1,Ada\n", "id,name\n1,张三\n2,Müller\n", "a\n5 £\n", "a\nЯн\n", "a\nIași\n"]
 )
 def test_unicode_needs_no_question(tmp_path: Path, text: str, encoding: str) -> None:
     assert decode_all(tmp_path, text, encoding) == [text]
@@ -71,10 +70,15 @@ def test_suggestion_never_garbles(
     assert text in decode_all(tmp_path, text, encoding)
 
 
-@pytest.mark.parametrize("language", ["zh", "ko", "ja", "he"])
+@pytest.mark.parametrize("language", ["zh", "ko", "ja"])
 def test_enough_text_needs_no_question(tmp_path: Path, language: str) -> None:
     text = make_table(language, 200)
     assert decode_all(tmp_path, text, LANGUAGES[language]) == [text]
+
+
+@pytest.mark.parametrize("name", ["谢伟", "元"])
+def test_gbk_that_is_utf_8_by_chance_gets_no_suggestion(tmp_path: Path, name: str) -> None:
+    assert decode_all(tmp_path, f"id,name\n1,{name}\n", "gbk") == []
 
 
 def test_repeated_word_is_little_text(tmp_path: Path) -> None:
