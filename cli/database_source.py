@@ -10,9 +10,17 @@ from urllib.parse import quote
 
 import click
 
-from cli.file_source import TableSourcePlan, command_errors, draft_plan, locate_file, print_preview
+from cli.file_source import (
+    TableSourcePlan,
+    ask_if_empty,
+    command_errors,
+    draft_plan,
+    locate_file,
+    print_preview,
+)
 from cli.output import CommandError, error_console
 from cli.prompts import Prompter
+from ledger.text_files import normalize_text
 from node.config import Config
 from node.gateway.drafting.config_editor import check_name_is_free
 from node.gateway.drafting.datasets import map_columns
@@ -61,6 +69,7 @@ def plan_table(
                     error_console.print(str(error))
                 settings["table"] = prompter.ask("Table", "--table", choices=error.tables)
         name = settings["dataset"] = choose_name(settings["table"])
+        settings |= ask_if_empty(given, prompter)
         if password:
             settings["password_file"] = f"{name}.password"
         check_name_is_free(config.sources, name, settings)
@@ -72,7 +81,7 @@ def plan_table(
 
 def _read_password(file: BinaryIO | None, prompter: Prompter) -> bytes:
     if file is not None:
-        return file.read().strip()
+        return normalize_text(file.read()).strip()
     if prompter.takes_defaults:
         return b""
     question = "Password of the database (Enter for none)"

@@ -25,6 +25,7 @@ from cli.dataset_add import (
 )
 from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
+from cli.dataset_layout import dataset_record_layout
 from cli.file_options import check_no_password, config_option, file_options, get_field
 from cli.output import (
     CommandError,
@@ -57,6 +58,7 @@ from contracts.catalogue import SourceField
             "remove-field",
             "declare",
             "list-malformed",
+            "record-layout",
             "withdraw",
         ),
     },
@@ -218,6 +220,7 @@ def dataset_download_description(
 dataset.add_command(dataset_add)
 dataset.add_command(dataset_add_service)
 dataset.add_command(dataset_declare)
+dataset.add_command(dataset_record_layout)
 
 
 @dataset.command("propose")
@@ -505,7 +508,7 @@ def dataset_list_malformed(
     config_path: Path | None,
     output: Output,
 ) -> None:
-    """List the resident numbers that lookups miss.
+    """List the identifiers that are stored badly.
 
     Prints the malformed cells in the FIELDS of this department's dataset NAME, as they are stored.
     Run it on the node's machine: it reads the source that node.toml names.

@@ -117,7 +117,7 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
     type=click.IntRange(min=0),
     default=0,
     metavar="COUNT",
-    help="Publish although lookups will miss up to this many malformed resident numbers.",
+    help="Publish although lookups may fail for up to this many malformed numbers.",
 )
 @offer_options
 @output_options

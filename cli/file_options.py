@@ -29,6 +29,10 @@ SETTINGS: dict[str, tuple[Any, str]] = {
     "totals": (click.Choice(["skip", "keep"]), "What to do with rows labelled as totals."),
     "decimal_sign": (click.Choice([".", ","]), "The decimal sign."),
     "dates": (click.Choice(["year-first", "day-first", "month-first"]), "The order in dates."),
+    "may_be_empty": (
+        click.BOOL,
+        "Serve it also while it has no rows, like a list of today's orders.",
+    ),
     "spelling": (click.STRING, "How resident numbers are written, such as '###.###.###-##'."),
     "null_values": (
         click.STRING,
@@ -129,7 +133,8 @@ def file_options(command: Callable[..., Any]) -> Callable[..., Any]:
         return command(*arguments, settings=settings, **options)
 
     options = (
-        click.option(to_option(k), type=kind, help=text) for k, (kind, text) in SETTINGS.items()
+        click.option(to_option(key), type=kind, is_flag=kind is click.BOOL, default=None, help=text)
+        for key, (kind, text) in SETTINGS.items()
     )
     return source_options(add_options(run, *options))
 

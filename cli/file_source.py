@@ -14,6 +14,7 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
+from common.text_files import read_text_file
 from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path
 from node.errors import NodeError
@@ -22,7 +23,14 @@ from node.gateway.drafting.datasets import DatasetDraft, infer_draft
 from node.gateway.drafting.file_settings import suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
-from node.gateway.sources.base import SAMPLE_BYTES, Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.base import (
+    SAMPLE_BYTES,
+    SAMPLE_ROWS,
+    Source,
+    SourceDataError,
+    SourceUnavailable,
+)
+from node.gateway.sources.files import FileSource
 from node.ownership import become_owner, check_can_create, load_config_as_owner
 from node.system.files import write_atomically
 
@@ -169,12 +177,12 @@ class TableSourcePlan(SourcePlan):
             with command_errors():
                 if is_new:
                     write_atomically(path, self.password, mode=0o600)
-                elif self.password and path.read_bytes().strip() != self.password:
+                elif self.password and read_text_file(path).strip() != self.password:
                     raise CommandError(f"{path} has another password", "Remove it, or pass --name.")
             with SourcePlan.install(self, client):
                 yield
         except BaseException:
-            if is_new and f'"{path.name}"'.encode() not in self.config.file.read_bytes():
+            if is_new and f'"{path.name}"'.encode() not in read_text_file(self.config.file):
                 path.unlink(missing_ok=True)
             raise
 
@@ -185,8 +193,9 @@ class TableSourcePlan(SourcePlan):
 
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read every row, and return the first error of each field that has one."""
+        rows = SAMPLE_ROWS if isinstance(self.source, FileSource) else 2**53  # A file has no limit.
         with command_errors():
-            mismatches = self.source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
+            mismatches = self.source.sample(fields, rows=rows, timeout_s=CHECK_TIMEOUT_S)
         return {name: mismatch.message for name, mismatch in mismatches.items()}
 
     def _reload(self, client: Client) -> None:
@@ -223,7 +232,7 @@ def plan_source(
     Raises:
         CommandError: The file cannot be read or a setting is ambiguous, and nobody can be asked.
     """
-    given = {**given, "path": locate_file(file, config)}
+    given = {**given, "path": locate_file(file, config), **ask_if_empty(given, prompter)}
     while True:
         try:
             plan = _suggest(config, given, show=show)
@@ -253,6 +262,14 @@ def plan_source(
     return plan
 
 
+def ask_if_empty(given: Mapping[str, Any], prompter: Prompter) -> dict[str, bool]:
+    """Return the setting `may_be_empty` if the user, when asked, says that it applies."""
+    if "may_be_empty" in given or prompter.takes_defaults:
+        return {}
+    question = "Can it really be empty at times, as a list of today's orders can?"
+    return {"may_be_empty": True} if prompter.confirm(question, default=False) else {}
+
+
 def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapping[str, Any]:
     """Return the settings that the user chooses. With --yes, stop and list their options."""
     lines = [f"{format_options(each)}  ({effect})" for effect, each in error.choices.items()]
@@ -267,6 +284,8 @@ def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> TableSourc
     with command_errors():
         settings, source, skipped = suggest_settings(given, config.base)
         plan = draft_plan(config, settings, source)
+        drafted = [SourceField(each["name"], each["type"]) for each in plan.draft.offer["fields"]]
+        settings |= source.list_unrecorded_settings(drafted)
         if show:
             print_preview(plan, skipped)
         return plan
@@ -278,7 +297,8 @@ def draft_plan(
     """Draft the dataset of a source. Raises SourceDataError or SourceUnavailable."""
     draft = infer_draft(source, settings["dataset"], settings.get("columns", {}))
     if not draft.offer["fields"]:
-        raise SourceDataError("\n  ".join(["no column can be published:", *draft.left_out]))
+        reasons = draft.left_out or ["it names no columns; publish it while it has a row"]
+        raise SourceDataError("\n  ".join(["no column can be published:", *reasons]))
     return TableSourcePlan(config, settings, draft, source, password)
 
 

@@ -2,8 +2,7 @@
 
 import json
 from collections.abc import Collection, Sequence
-from contextlib import closing
-from itertools import islice
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +15,7 @@ from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SourceField, SubjectKi
 from node.gateway.drafting import subject_checks
 from node.gateway.sources.config import load_sources
 from node.gateway.sources.files import FileSource
-from node.gateway.sources.number_columns import (
-    count_cells,
-    find_column_refusal,
-    iter_malformed_cells,
-)
+from node.gateway.sources.number_columns import find_column_refusal
 from node.gateway.sources.sql import SqlSource
 from node.gateway.sources.undeclared_numbers import NUMBER_TYPES, classify_columns
 
@@ -47,16 +42,25 @@ def ask_service_kind(client: Client, prompter: Prompter) -> SubjectKind:
 def list_malformed_cells(
     client: Client, config_path: Path | None, dataset: str, names: Sequence[str]
 ) -> list[dict[str, str]]:
-    """Return the `field` and `value` of each cell that lookups miss. Raises CommandError."""
+    """Return the `field` and `value` of each distinct malformed cell. Raises CommandError."""
     config = load_node_config(config_path, client)
     _, patterns = fetch_resident_number(client)
-    if not patterns:
-        raise CommandError("the consortium has no resident number", "There is nothing to check.")
+    dataset = dataset.removeprefix(f"{config.node.department}/")
+    kinds: dict[str, SubjectKind] = {}  # A field of an unpublished dataset is taken as resident.
+    with suppress(CommandError):
+        path = f"/v1/datasets/{config.node.department}/{dataset}/description"
+        kinds = client.get(path)["subject_kinds"]
+    fields = [
+        SourceField(name, "text", "local")
+        if kinds.get(name) == "local" or not patterns
+        else SourceField(name, "text", "resident", patterns)
+        for name in names
+    ]
     with (
         command_errors("Check the field's name and the source."),
         closing(load_sources(config.sources, config.base, file=config.file)) as sources,
     ):
-        source = sources.for_dataset(dataset.removeprefix(f"{config.node.department}/"))
+        source = sources.for_dataset(dataset)
         if source is None:
             remedy = f"Use one of: {' '.join(sources.datasets)}"
             raise CommandError(f"{config.file} has no source for {dataset}", remedy)
@@ -65,11 +69,10 @@ def list_malformed_cells(
                 f"{dataset} is an API, whose numbers cannot be listed",
                 "Check them in the system behind it.",
             )
-        fields = [SourceField(name, "text", "resident", patterns) for name in names]
         return [
             {"field": field.name, "value": value}
             for field in fields
-            for value in iter_malformed_cells(source, field)
+            for value in source.scan_identifiers(field).malformed_cells
         ]
 
 
@@ -145,21 +148,24 @@ class SubjectQuestions:
         return fields
 
     def check_columns(self, accepted: int) -> None:
-        """Scan the resident fields, and have their malformed cells accepted. Raises CommandError.
+        """Scan the subject fields, and have their malformed cells accepted. Raises CommandError.
 
         Args:
             accepted: The value of --accept-malformed.
         """
-        total = sum(self._count_malformed(field) for field in self.list_fields() if field.patterns)
+        total = sum(
+            self._count_malformed(each, accepted) for each in self.list_fields() if each.is_subject
+        )
         self._offer["accepted_malformed"] = total  # so that any further one raises the alarm
         if total <= accepted:
             return
-        problem = f"lookups would not find the rows with a malformed {self._title}: {total}"
-        question = f"Lookups will not find the rows with these numbers ({total}). Accept that?"
+        problem = f"lookups may fail for the rows with a malformed number: {total}"
+        question = f"Lookups may fail for the rows with these numbers ({total}). Accept that?"
         if self._prompter.takes_defaults or not self._prompter.confirm(question, default=False):
             raise CommandError(
                 f"nothing was published: {problem}",
-                "Correct them, or declare them with --spelling or --null-values. If the field "
+                "Correct them: remove blanks and marks, and restore leading zeros. Or declare them "
+                "with --spelling or --null-values. If the field "
                 "holds another number, declare it as local. To publish now, pass "
                 f"--accept-malformed {total}; `concordat dataset list-malformed` then lists them.",
             )
@@ -167,11 +173,17 @@ class SubjectQuestions:
     def _list_lookalikes(self, primary: str | None, published: Collection[str]) -> list[str]:
         """Return the new fields that look like the resident number. Raises CommandError."""
         fields = self.list_fields()
+        assumed = [  # If that is wrong, the node's own check finds what this one then misses.
+            SourceField(each.name, "text", "resident", self._patterns)
+            if each.name == primary
+            else each
+            for each in fields
+        ]
         added = [
             each for each in fields if each.type in NUMBER_TYPES and each.name not in published
         ]
         with command_errors():
-            contents = classify_columns(self._plan.source, added, fields, self._patterns)
+            contents = classify_columns(self._plan.source, added, assumed, self._patterns)
         # The cells of a primary resident field that are not one number count as malformed.
         if lists := [name for name in contents if contents[name] == "list" and name != primary]:
             others = " ".join(f"--field {name}" for name in self._fields if name not in lists)
@@ -181,17 +193,16 @@ class SubjectQuestions:
             )
         return [name for name, content in contents.items() if content == "lookalike"]
 
-    def _count_malformed(self, field: SourceField) -> int:
+    def _count_malformed(self, field: SourceField, accepted: int) -> int:
         with command_errors():
-            counts = count_cells(self._plan.source, field)
-            if refusal := find_column_refusal(field, counts):
-                raise CommandError(refusal, "See --subject-kind, --spelling and --null-values.")
-            if counts.malformed:
-                cells = islice(iter_malformed_cells(self._plan.source, field), PREVIEW_ROWS)
-                examples = ", ".join(map(json.dumps, cells))
-                message = f"{field.name}: {counts.malformed} malformed, such as {examples}"
-                error_console.print(message, markup=False)
-        return counts.malformed
+            column = self._plan.source.scan_identifiers(field)
+        if refusal := find_column_refusal(field, column, accepted):
+            raise CommandError(refusal, "See --subject-kind, --spelling and --null-values.")
+        if column.malformed:
+            examples = ", ".join(map(json.dumps, column.malformed_cells[:PREVIEW_ROWS]))
+            message = f"{field.name}: {column.malformed} malformed, such as {examples}"
+            error_console.print(message, markup=False)
+        return column.malformed
 
     def _resolve(self, text: str) -> str:
         return str(get_field(self._fields, self._plan.resolve_field_name(text))["name"])

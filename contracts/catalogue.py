@@ -136,8 +136,8 @@ class Description(Format, frozen=True):
         translations: Of the title.
         nested_fields: The fields of a table about people that contain lists or objects as text,
             which can describe other persons. Sorted and unique.
-        accepted_malformed: How many cells of its resident fields the steward has accepted although
-            lookups miss them. The provider's nodes raise an alarm if they count more.
+        accepted_malformed: How many cells of its subject fields the steward has accepted although
+            they are malformed. The provider's nodes raise an alarm if they count more.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]

@@ -99,8 +99,8 @@ ALARMS: dict[str, Explanation] = {
         "Fix the problem that is described. If that changes node.toml, reload the node.",
     ),
     "malformed-numbers": Explanation(
-        "A column of resident numbers has more malformed cells than its steward has accepted, or "
-        "could not be checked. Lookups do not find these persons.",
+        "A column of identifiers has more malformed cells than its steward has accepted, or "
+        "could not be checked. Lookups of these persons may fail.",
         "Correct the cells, then reload the node to check them again. A steward can instead "
         "accept their count by editing the dataset.",
     ),

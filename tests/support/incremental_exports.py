@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from contracts.catalogue import Condition, SourceField
+from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.exchange.provider.export_adapter import ExportAdapter
 from node.gateway.exchange.spool import Spool
 from node.gateway.sources.base import Source
@@ -16,9 +16,12 @@ def export_warning(source: Source, field_type: str, *row_filter: Condition) -> s
     adapter = ExportAdapter(
         source,
         fields=[SourceField("id", "integer")],
-        published=(SourceField("id", "integer"), changed),
+        query=Query(
+            (Condition(changed, ">=", SINCE[field_type]),),
+            select_all=True,
+            published=(SourceField("id", "integer"), changed),
+        ),
         row_filter=row_filter,
-        since=Condition(changed, ">=", SINCE[field_type]),
         file_format="csv",
         timeout_s=60,
     )

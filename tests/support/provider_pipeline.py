@@ -58,6 +58,12 @@ FIELDS = tuple(field.name for field in MARRIAGES.fields)
 
 def write_source(path: Path, rows: Sequence[Sequence[Any]]) -> Source:
     """Write rows of MARRIAGES to a new SQLite or CSV file, depending on the suffix."""
+    source = _write_file(path, rows)
+    source.may_be_empty = True
+    return source
+
+
+def _write_file(path: Path, rows: Sequence[Sequence[Any]]) -> Source:
     if path.suffix == ".csv":
         with path.open("w", newline="") as file:
             csv.writer(file).writerows([FIELDS, *rows])
@@ -123,7 +129,9 @@ class Pipeline:
         node = SimpleNamespace(
             config=SimpleNamespace(limits=self._limits),
             executed_view=lambda: self._scenario.state,
-            view=lambda: self._scenario.state,
+            view=lambda: SimpleNamespace(
+                get=self._scenario.state.get, read_description=lambda _: description
+            ),
             ledger_clock=SimpleNamespace(now_ms=lambda: 0),
             metrics=MagicMock(),
             events=SimpleNamespace(height=1),
@@ -134,6 +142,7 @@ class Pipeline:
             node=cast("Any", node),
             sources=self._sources,
             subjects=self._vault.subjects,
+            unchecked_fields=self._vault.unchecked_fields,
             spool=Spool(directory, bytes_max=2**26),
             export_spool=Spool(directory, bytes_max=2**26),
             tag_keys=self._tag_keys,

@@ -15,5 +15,5 @@ def insert_residents(folder: Path, *, rows: int, name_bytes: int = 200) -> None:
     with closing(sqlite3.connect(folder / "registry" / "residents.db")) as db, db:
         db.executemany(
             "INSERT INTO residents VALUES (?, ?, '2000-01-01', 1)",
-            ((f"ROW-{number:06d}", f"{number}".zfill(name_bytes)) for number in range(rows)),
+            ((f"SYN-{number:06d}", f"{number}".zfill(name_bytes)) for number in range(rows)),
         )

@@ -25,13 +25,16 @@ import duckdb
 import pytest
 from hypothesis import strategies as st
 
+from common.identifiers import BLANKS
 from contracts.catalogue import FileFormat, SourceField, parse_query
 from node.gateway.exchange.messages import CHUNK
 from node.gateway.exchange.spool import encode_chunks
 from node.gateway.sources.base import Source, SourceDataError
 from node.gateway.sources.export import write_export
+from node.gateway.sources.http import HttpSource
 
 Row = tuple[Any, ...]
+
 Route = Literal["query", "csv", "parquet"]
 
 ROUTES: tuple[Route, ...] = ("query", "csv", "parquet")
@@ -139,6 +142,8 @@ def read_rows(
     """Return the rows that a consumer receives. In an export, `where` is the grant's row filter."""
     body = json.dumps({"where": where} if where else {"all": True}, default=str)
     query = parse_query(body.encode(), fields, published=fields)
+    if not isinstance(source, HttpSource):  # These tests configure no test records.
+        source.check_query(query, timeout_s=TIMEOUT_S)
     if route == "query":
         result = source.read(
             fields=fields, query=query, rows_max=10**6, bytes_max=10**9, timeout_s=TIMEOUT_S
@@ -149,7 +154,7 @@ def read_rows(
     count = write_export(
         source,
         fields=fields,
-        conditions=query.conditions,
+        query=query,
         file_format=route,
         write=pieces.append,
         cancelled=threading.Event(),
@@ -262,3 +267,8 @@ def _assert_same(delivered: Iterable[Row], expected: Iterable[Row], label: str) 
     missing, unexpected = list(-difference)[:5], list(+difference)[:5]
     if missing or unexpected:
         raise AssertionError(f"{label}: missing {missing!a}, unexpected {unexpected!a}")
+
+
+def trim(value: Any) -> Any:
+    """Return a value as a file source reads it: text has no blanks around it."""
+    return value.strip(BLANKS) if isinstance(value, str) else value

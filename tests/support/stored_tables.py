@@ -84,3 +84,10 @@ class TableStore:
 
         rows = self._served.get(call.path, ())
         return [row for row in rows if all(matches(row[k], v) for k, v in call.query.items())]
+
+
+def save(path: Path, text: str) -> None:
+    """Replace a file by renaming, so that a source reads the new edition at once."""
+    draft = path.with_name(f"{path.name}.new")
+    draft.write_text(text, encoding="utf-8")
+    draft.replace(path)

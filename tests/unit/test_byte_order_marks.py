@@ -130,8 +130,11 @@ def test_standard_input(mark: Mark, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _prompt_for_token() == "cct_x"
     pipe("099990027")
     assert _read_identifier("-") == "099990027"
+
+
+def test_recovery_key_on_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
     key = RecoveryKey.generate()
-    pipe(str(key.identity))
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"\ufeff{key.identity}\n"))
     assert str(read_recovery_key().identity) == str(key.identity)
 
 

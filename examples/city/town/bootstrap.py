@@ -375,7 +375,11 @@ class Town(Cluster):
         self._create_tests_source(people)
         Store(self[PORTAL].folder / "app.db").close()
         self._add_dataset_source(
-            f"{PORTAL}/journeys", kind="sql", url="sqlite:///app.db", table="bookings"
+            f"{PORTAL}/journeys",
+            kind="sql",
+            url="sqlite:///app.db",
+            table="bookings",
+            may_be_empty=True,
         )
         for name in OPERATORS:
             if name in self.hosted_departments:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 import click
 
 from common.bidi import escape_for_terminal
-from common.text_files import read_standard_input
 from ledger.genesis import EnrolmentFile
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
@@ -22,7 +21,8 @@ def read_recovery_key() -> RecoveryKey:
     """Read the recovery key from standard input, without echoing it. Raises ConfigInvalid."""
     if sys.stdin.isatty():
         return RecoveryKey.parse(click.prompt("recovery key", hide_input=True, err=True))
-    return RecoveryKey.parse(read_standard_input())
+    # An earlier prompt may have read ahead, so this must use the same text stream.
+    return RecoveryKey.parse(sys.stdin.read().removeprefix("\ufeff"))
 
 
 def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:

@@ -19,6 +19,7 @@ from node.gateway.sources.base import (
     find_missing_indexes,
 )
 from node.gateway.sources.config import load_sources
+from node.gateway.sources.files import FileSource
 from node.gateway.sources.service import ServiceSource
 from node.outbound.http import Outgoing
 from node.replication.credentials.identity import is_hosted
@@ -72,6 +73,8 @@ def _iter_source_problems(
                 elif not errors:
                     checks += _check_indexes(name, source, fields)
                     checks += _check_untested_fields(name, source, fields)
+                    if isinstance(source, FileSource) and fields:
+                        checks += _check_recorded_layout(name, source, fields)
             results[name] = checks
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
@@ -110,6 +113,19 @@ def _check_untested_fields(
         HealthCheck("sources", "warning", f"the sample of {dataset} does not confirm {field}", text)
         for field, text in untested.items()
     ]
+
+
+def _check_recorded_layout(
+    dataset: str, source: FileSource, fields: Sequence[SourceField]
+) -> list[HealthCheck]:
+    if not (settings := source.list_unrecorded_settings(fields)):
+        return []
+    text = f"later editions of {dataset} cannot be checked without {format_names(list(settings))}"
+    remedy = (
+        f"Check that the current file is right. Then run `concordat dataset record-layout "
+        f"{dataset}` on this machine, as a steward."
+    )
+    return [HealthCheck("source-layouts", "warning", text, remedy)]
 
 
 def _check_service(service: ServiceSource) -> list[HealthCheck]:

@@ -1,8 +1,9 @@
 """Checks that each source can serve its dataset, before an application requests it.
 
-The source must be reachable, and a sample of its rows must match the published fields.
-`concordat-node doctor` runs the same check. A running node raises an alarm for a failing source but
-does not exit, because consensus needs its vote. It also counts malformed resident numbers.
+The source must be reachable, and its rows must match the published fields: all of a file's, and a
+sample of any other's. `concordat-node doctor` runs the same check. A running node raises an alarm
+for a failing source but does not exit, because consensus needs its vote. It also scans the columns
+of identifiers, so that lookups know their malformed cells.
 """
 
 import asyncio
@@ -18,15 +19,15 @@ from contracts.dataset_lifecycle import is_offered
 from contracts.resident_number import get_patterns
 from contracts.state import View
 from node.alarms import Alarm
-from node.errors import ConfigInvalid, NodeError
+from node.errors import ConfigInvalid, NodeError, Unavailable
+from node.gateway.drafting.subject_checks import describe_list, describe_lookalike
 from node.gateway.sources.base import ColumnNotFound, Source, SourceDataError, SourceUnavailable
-from node.gateway.sources.number_columns import (
-    count_cells,
-    find_column_refusal,
-    find_malformed_error,
-)
+from node.gateway.sources.files import FileSource
+from node.gateway.sources.number_columns import find_column_refusal, find_malformed_error
+from node.gateway.sources.subject_fields import IdentifierColumn
+from node.gateway.sources.undeclared_numbers import classify_columns, list_candidates
 from node.system.periodic import run_periodically
-from node.system.threads import run_in_daemon_thread
+from node.system.threads import in_thread, run_in_daemon_thread
 from node.web.handlers.context import DepartmentContext
 
 POLL_INTERVAL_S = 10.0
@@ -41,13 +42,18 @@ BACKOFF_MAX_S = 600.0
 PROBE_INTERVAL_S = 60.0
 """Interval between connection probes of a healthy source, whose password may have changed."""
 
-SCAN_INTERVAL_S, SCAN_RETRY_S = 86_400.0, 3_600.0
-"""Interval between scans of an unchanged source's resident fields, and after a scan has failed."""
+SCAN_INTERVAL_MIN_S, SCAN_INTERVAL_MAX_S = 30.0, 86_400.0
+"""Limits of the interval between scans of a table's identifiers."""
+
+SCAN_CELLS_PER_S, SCAN_PAUSE_FACTOR = 10, 100
+"""Within those limits, scans read this many cells on average, and take a hundredth of the time."""
 
 _PROBE_REMEDY = (
     "The dataset is not served until the API finds its test records. After changing node.toml, run "
     "`systemctl reload concordat`."
 )
+_FILE_REMEDY = "Replace the file with a corrected one, or correct node.toml and reload the node."
+_CELL_REMEDY = "If it is a typing mistake, correct it and replace the file."
 _SCHEMA_REMEDY = (
     "Correct the source, or its `columns` setting. If a field has the wrong type, correct it "
     "with `concordat dataset change`."
@@ -89,17 +95,25 @@ def find_source_errors(
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceDataError) as error:
         remedy = error.operator_remedy
-        if is_accessible and isinstance(error, SourceDataError):
-            remedy = _PROBE_REMEDY
+        if isinstance(error, SourceDataError) and not remedy:
+            if isinstance(source, FileSource):
+                remedy = _FILE_REMEDY
+            elif is_accessible:
+                remedy = _PROBE_REMEDY
         return [ConfigInvalid(f"sources.{error}", remedy=remedy)]
     fields_by_reason: dict[str, list[str]] = {}
+    errors: list[NodeError] = []
     for name, mismatch in mismatches.items():
-        fields_by_reason.setdefault(mismatch.message, []).append(name)
+        if mismatch.is_cell:
+            problem = f"{dataset} fails the requests that need an invalid cell: {mismatch.message}"
+            errors.append(ConfigInvalid(problem, remedy=_CELL_REMEDY))
+        else:
+            fields_by_reason.setdefault(mismatch.message, []).append(name)
     missing = [
         each for each in fields if each.name in mismatches and mismatches[each.name].is_missing
     ]
     missing_names = [field.name for field in missing]
-    return [
+    return errors + [
         ConfigInvalid(
             f"{dataset} cannot serve the field {', '.join(field_names)}: {reason}",
             remedy=_advise_on_missing(dataset, missing)
@@ -119,17 +133,11 @@ def _advise_on_missing(dataset: str, fields: Sequence[SourceField]) -> str:
     return f"{remedy} If it is gone for good, a steward runs `{command}`."
 
 
-def _find_number_error(
-    dataset: str, source: Source, fields: tuple[SourceField, ...], accepted: int
-) -> str | None:
-    residents = [field for field in fields if field.patterns]
-    counts = {field.name: count_cells(source, field) for field in residents}
-    if malformed := find_malformed_error(dataset, counts, accepted):
-        return malformed
-    for field in residents:  # The source may have been empty or down at publication.
-        if refusal := find_column_refusal(field, counts[field.name]):
-            return f"{dataset}: {refusal}"
-    return None
+def scan_subject_fields(
+    source: Source, fields: Sequence[SourceField]
+) -> dict[SourceField, IdentifierColumn]:
+    """Scan each subject field. Blocking. Raises SourceUnavailable or SourceDataError."""
+    return {field: source.scan_identifiers(field) for field in fields if field.is_subject}
 
 
 class _CheckResult(NamedTuple):
@@ -162,6 +170,7 @@ class SourceMonitor:
         self._department = department
         self._results: dict[str, _CheckResult] = {}
         self._scans: dict[str, _Scan] = {}
+        self._scanned_sources: set[str] | None = None
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -175,8 +184,12 @@ class SourceMonitor:
                 group.create_task(run_periodically(step, interval_s=POLL_INTERVAL_S))
 
     async def scan_due_sources(self) -> None:
-        """Count the malformed resident numbers of healthy sources, daily and after a change."""
+        """Scan the identifiers of the sources, at intervals and after a change."""
         node, qualify = self._department.node, self._department.qualified_name
+        if (names := {each.name for _, each in self._department.sources}) != self._scanned_sources:
+            with suppress(Unavailable):  # The disk has an alarm of its own.
+                await in_thread(self._department.vault.source_scans.keep_only, names)
+                self._scanned_sources = names
         for name in set(self._scans) - set(self._results):
             del self._scans[name]
             node.alarms.clear("malformed-numbers", about=qualify(name))
@@ -190,20 +203,28 @@ class SourceMonitor:
         node, qualified_name = self._department.node, self._department.qualified_name(name)
         result = self._results.get(name)
         dataset = catalogue.get_dataset(node.view(), self._department.name, name)
-        if result is None or not result.is_healthy or dataset is None:
+        if result is None or dataset is None:
             return
-        now_s = asyncio.get_running_loop().time()
-        inputs, last = (result.inputs, dataset.version), self._scans.get(name)
-        if last is not None and last.inputs == inputs and now_s < last.next_scan_s:
+        now_s = asyncio.get_running_loop().time
+        inputs, last = (result.inputs, result.is_healthy, dataset.version), self._scans.get(name)
+        if last is not None and last.inputs == inputs and now_s() < last.next_scan_s:
             return
-        self._scans[name] = _Scan(inputs, now_s + SCAN_RETRY_S)
+        started_s, interval_s = now_s(), BACKOFF_MAX_S
+        self._scans[name] = _Scan(inputs, started_s + interval_s)
         source, _, fields = result.inputs
         accepted = node.view().read_description(dataset).accepted_malformed
+        problem: str | None
         try:
-            problem = await run_in_daemon_thread(_find_number_error, name, source, fields, accepted)
-            self._scans[name] = _Scan(inputs, now_s + SCAN_INTERVAL_S)
+            columns = await run_in_daemon_thread(scan_subject_fields, source, fields)
+            problem = find_malformed_error(name, columns, accepted)
+            interval_s = sum(each.filled for each in columns.values()) / SCAN_CELLS_PER_S
+            if any(find_column_refusal(*each, accepted) for each in columns.items()):
+                interval_s = 0  # The dataset is not served until a scan finds it corrected.
         except (SourceUnavailable, SourceDataError) as error:
-            problem = f"the resident numbers of {name} could not be checked: {error}"
+            problem = f"the identifiers of {name} could not be checked: {error}"
+            problem = problem if result.is_healthy else None  # The other alarm gives the cause.
+        pause_s = max(interval_s, SCAN_PAUSE_FACTOR * (now_s() - started_s), SCAN_INTERVAL_MIN_S)
+        self._scans[name] = _Scan(inputs, now_s() + min(pause_s, SCAN_INTERVAL_MAX_S))
         if problem is None:
             node.alarms.clear("malformed-numbers", about=qualified_name)
         else:
@@ -240,6 +261,8 @@ class SourceMonitor:
         errors = await run_in_thread(
             find_source_errors, name, source, () if was_healthy else fields
         )
+        if fields and not errors and not was_healthy:
+            errors = await self._find_withheld_fields(name, source, fields)
         if not errors:
             interval_s = PROBE_INTERVAL_S
         elif last is None or last.is_healthy:
@@ -253,3 +276,26 @@ class SourceMonitor:
             node.alarms.activate(alarm, about=qualified_name)
         else:
             node.alarms.clear("source-incompatible", about=qualified_name)
+
+    async def _find_withheld_fields(
+        self, name: str, source: Source, fields: tuple[SourceField, ...]
+    ) -> list[NodeError]:
+        """Return an error for each field that the provider's `ColumnGuard` does not release."""
+        view = self._department.node.view()
+        dataset, patterns = (
+            catalogue.get_dataset(view, self._department.name, name),
+            get_patterns(view),
+        )
+        candidates = list_candidates(dataset, fields) if dataset and not dataset.service else []
+        unchecked = await in_thread(self._department.vault.unchecked_fields.get, name)
+        problems = []
+        with suppress(SourceUnavailable):  # The next probe reports it.
+            contents = await self._department.sources.run_in_thread(
+                classify_columns, source, candidates, fields, patterns
+            )
+            for field, content in contents.items():
+                if content == "list":
+                    problems.append(describe_list(field))
+                elif content == "lookalike" and field in unchecked:
+                    problems.append(describe_lookalike(field, is_published=True))
+        return [ConfigInvalid(f"{name} withholds the field {each}", remedy="") for each in problems]

@@ -97,6 +97,7 @@ def _set_up_department(
 
     sources = _set_up_sources(lifecycle, config, shared.outgoing)
     vault = set_up_vault(lifecycle, config, identity)
+    sources.remember_scans(vault.source_scans)
     tag_keys = set_up_tag_keys(lifecycle, signer, vault)
     indexer = set_up_usage_index(lifecycle, config, signer, vault, tag_keys)
     access_logs = set_up_access_logs(lifecycle, signer, vault, indexer, tag_keys, issuer_keys)

@@ -65,7 +65,7 @@ def remove_source(path: Path, name: str, settings: Mapping[str, Any]) -> bool:
     return _edit(path, remove)
 
 
-def change_setting(path: Path, name: str, key: str, value: str) -> None:
+def change_setting(path: Path, name: str, key: str, value: object) -> None:
     """Change one setting of a source. Raises the same errors as `add_source`."""
 
     def change(text: str) -> str:

@@ -177,6 +177,8 @@ def _read_workbook(path: Path, settings: dict[str, Any]) -> Sheet:
     if "sheet" in settings:
         return read_sheet(path, settings["sheet"])
     sheets = read_sheets(path)
+    if len(sheets) == 1:  # Without the setting, a later edition may rename it, but not add another.
+        return next(iter(sheets.values()))
     sizes = {name: measure_sheet(sheet) for name, sheet in sheets.items()}
     tables = {name: f"{size[0]} rows" for name, size in sizes.items() if size[0] > 1}
     if len(tables) > 1:

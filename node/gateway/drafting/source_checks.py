@@ -11,13 +11,10 @@ from node.gateway.drafting.subject_checks import (
     describe_primary_choice,
 )
 from node.gateway.sources.base import WAL_REMEDY, Source, SourceDataError, SourceUnavailable
+from node.gateway.sources.files import FileSource
 from node.gateway.sources.http import HttpSource
 from node.gateway.sources.nested_values import is_nested
-from node.gateway.sources.number_columns import (
-    count_cells,
-    find_column_refusal,
-    find_malformed_error,
-)
+from node.gateway.sources.number_columns import find_malformed_error
 from node.gateway.sources.samples import read_sample
 from node.gateway.sources.undeclared_numbers import classify_columns, list_candidates
 
@@ -35,7 +32,6 @@ class SourceCheck(NamedTuple):
         suggestions: No reason to stop.
         nested_fields: The fields of a table about people whose sample has a list or an object.
         checked: The fields of which it is known that they do not look like the resident number.
-        is_complete: Whether every column could be read.
     """
 
     refusals: Sequence[str] = ()
@@ -44,7 +40,6 @@ class SourceCheck(NamedTuple):
     suggestions: Sequence[str] = ()
     nested_fields: Sequence[str] = ()
     checked: Collection[str] = ()
-    is_complete: bool = True
 
 
 def list_added_candidates(description: Description, current: Dataset | None) -> set[str]:
@@ -66,7 +61,7 @@ def examine_source(
     patterns: tuple[str, ...],
     unanswered: Collection[str],
 ) -> SourceCheck:
-    """Sample a source, and scan its resident fields. A check that cannot run is an error. Blocks.
+    """Sample a source, and scan its identifiers. A check that cannot run is an error. Blocks.
 
     Args:
         name: The dataset's name.
@@ -91,17 +86,15 @@ def examine_source(
             findings = warnings if field in published else errors
             if mismatch := mismatches.get(field.name):
                 message = f"{field.name}: {mismatch.message}"
-                (findings if field.is_subject else warnings).append(message)
+                is_certain = field.is_subject or isinstance(source, FileSource)
+                (findings if is_certain else warnings).append(message)
             if field.name in untested:
                 findings.append(f"{field.name}: {untested[field.name]}")
         readable = [field for field in fields if field.name not in mismatches]
-        counts = {field.name: count_cells(source, field) for field in readable if field.patterns}
-        added_residents = [field for field in added if field.name in counts]
-        refusals += filter(None, (find_column_refusal(f, counts[f.name]) for f in added_residents))
-        malformed = find_malformed_error(name, counts, description.accepted_malformed)
-        if malformed and not refusals:
-            findings = refusals if added_residents else warnings
-            findings.append(f"{malformed}. Correct them, or accept that count (accepted_malformed)")
+        scans = {field: source.scan_identifiers(field) for field in readable if field.is_subject}
+        if malformed := find_malformed_error(name, scans, description.accepted_malformed):
+            findings = warnings if scans.keys().isdisjoint(added) else refusals
+            findings.append(malformed)
         # A database or file is scanned as text, even where the published type does not fit.
         candidates = list_candidates(description, readable if is_api else fields)
         contents = classify_columns(source, candidates, fields, patterns)
@@ -117,16 +110,17 @@ def examine_source(
     except _SOURCE_ERRORS as error:
         outage = f"the source could not be checked ({error}); try again when the node can read it"
         reason = outage if isinstance(error, SourceUnavailable) else str(error)
-        return SourceCheck(refusals, [reason], is_complete=False)
+        if isinstance(error, SourceDataError) and error.operator_remedy:
+            reason += f". {error.operator_remedy.removesuffix('.')}"
+        return SourceCheck(refusals, [reason])
     primary = description.subject_field
     if current is None and primary and (primary, "local") in description.subject_kinds:
-        errors += [describe_primary_choice(primary, resident) for resident in counts]
+        errors += [describe_primary_choice(primary, each.name) for each in scans if each.patterns]
     nested_fields = _find_nested_fields(source, fields)
     suggestions = [f"{each}: {_NESTED_ADVICE}" for each in nested_fields]
     if not mismatches:
         suggestions += _iter_suggestions(source, fields)
-    is_complete = all(contents.get(each, "unknown") != "unknown" for each in mismatches)
-    return SourceCheck(refusals, errors, warnings, suggestions, nested_fields, checked, is_complete)
+    return SourceCheck(refusals, errors, warnings, suggestions, nested_fields, checked)
 
 
 def _iter_suggestions(source: Source, fields: Sequence[SourceField]) -> Iterator[str]:

@@ -31,9 +31,9 @@ def describe_lookalike(name: str, *, is_published: bool = False) -> str:
 def describe_unchecked(names: Sequence[str]) -> str:
     """Ask about fields that this node cannot read, but the department's other nodes may."""
     return (
-        f"{', '.join(names)}: does one of them hold the resident number? This node cannot read "
-        "them, but the department's other nodes may serve them. Try again when it can. If none "
-        f"does, you can also {_describe_denial(names)}"
+        f"{', '.join(names)}: does one of them hold the resident number? This node can read no "
+        "value of them, but the department's other nodes may serve some. Try again when it can. If "
+        f"none does, {_describe_denial(names)}"
     )
 
 
@@ -48,6 +48,7 @@ def describe_primary_choice(local: str, resident: str) -> str:
 def _describe_denial(names: Sequence[str]) -> str:
     quoted = ", ".join(f'"{name}"' for name in names)
     return (
-        f'add `"not_resident_numbers": [{quoted}]` to the description, or in the console say so '
-        'under "Further identifiers"'
+        f'add `"not_resident_numbers": [{quoted}]` to the description, pass '
+        "`--subject-kind FIELD=none` to `dataset add`, or in the console say so under "
+        '"Further identifiers"'
     )

@@ -10,7 +10,7 @@ before releasing it.
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
 | read and look up identifiers                      | `subject_fields`                        |
-| count the resident numbers that lookups miss      | `number_columns`                        |
+| find the badly stored ones                        | `number_columns`, `similar_cells`       |
 | find resident numbers that nobody would tag       | `undeclared_numbers`                    |
 | find them inside text; read a sample              | `embedded_numbers`, `samples`           |
 | parse localized numbers and dates                 | `locale_formats`                        |
@@ -20,6 +20,7 @@ before releasing it.
 | its test for an empty table                       | `sql_emptiness`                         |
 | indexes for lookups in SQL databases              | `indexes`                               |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
+| load a file's edition; decide if it is served     | `editions`, `file_checks`               |
 | titles, notes and totals around a table           | `layouts`                               |
 | keep a parsed file in memory                      | `memory_tables`                         |
 | CSV and JSON files                                | `csv_files`, `json_files`               |

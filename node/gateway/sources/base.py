@@ -2,6 +2,7 @@
 
 import asyncio
 import codecs
+import re
 import sys
 import threading
 import time
@@ -11,10 +12,12 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import dataclass
+from dataclasses import field as dataclass_field
+from functools import partial
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
-from common.identifiers import NumberFormat
+from common.identifiers import BLANKS, NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
@@ -27,10 +30,15 @@ from node.gateway.sources.coercion import (
     to_value,
 )
 from node.gateway.sources.digests import LocalFile
-from node.gateway.sources.locale_formats import Notation
+from node.gateway.sources.locale_formats import Notation, describe_spoiled_codes
 from node.gateway.sources.similar_cells import build_resemblance_test
-from node.gateway.sources.snapshots import Snapshot
-from node.gateway.sources.subject_fields import read_resident_number, read_whole_number
+from node.gateway.sources.snapshots import Snapshot, SnapshotColumn
+from node.gateway.sources.subject_fields import (
+    IdentifierColumn,
+    list_spellings,
+    read_resident_number,
+    read_whole_number,
+)
 from node.outbound.failures import FailureCause, UpstreamUnavailable
 
 Row = tuple[Value, ...]
@@ -130,11 +138,13 @@ class FieldMismatch:
     Attributes:
         is_ambiguous: A value fits the field's type, but its notation has to be configured.
         is_missing: The source does not have the field's column.
+        is_cell: Only some cells of a file are invalid, and its other rows are served.
     """
 
     message: str
     is_ambiguous: bool = False
     is_missing: bool = False
+    is_cell: bool = False
 
 
 class SourceDataError(Exception):
@@ -174,13 +184,16 @@ class TableNotFound(SourceDataError):
 class ColumnNotFound(SourceDataError):
     """The source lacks a field's column."""
 
+    def __init__(self, text: str) -> None:
+        super().__init__(text, public_detail="the source lacks a column, or has other headings")
+
 
 class EmptySource(SourceDataError):
     """The source has no row, or none with an identifier, as in the middle of a reload."""
 
     operator_remedy = (
         "Load the register again. If it can really be empty, as a list of today's orders can, set "
-        "may_be_empty = true for the source."
+        "may_be_empty = true for the source (`dataset add --may-be-empty`)."
     )
 
     def __init__(self, source: str) -> None:
@@ -235,7 +248,7 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Notations:
-    """How a source writes its values, as its configuration declares.
+    """How a source writes its values, as its configuration declares and its scans have shown.
 
     Attributes:
         numbers: The format of numbers in strings, or None for the plain format.
@@ -245,6 +258,8 @@ class Notations:
         may_be_rounded: Whether a spreadsheet may have written the strings, so that text such as
             `1.23457E+11` is an identifier that has lost digits.
         spelling: How resident numbers are written, such as `###.###.###-##`. May be empty.
+        code_widths: The fewest digits that the numeric codes of a text field have, by field name.
+        identifier_columns: The scans of the subject fields, by field name.
     """
 
     numbers: Notation | None = None
@@ -252,18 +267,62 @@ class Notations:
     null_values: frozenset[str] | Mapping[str, frozenset[str]] = frozenset()
     may_be_rounded: bool = False
     spelling: str = ""
+    code_widths: Mapping[str, int] = dataclass_field(default_factory=dict)
+    identifier_columns: Mapping[str, IdentifierColumn] = dataclass_field(default_factory=dict)
 
     def convert(self, field: SourceField, raw: object) -> Value:
         """Convert a source's value to the canonical value of a field. Raises CoercionError."""
         if self.null_values and str(raw).strip() in self.get_null_values(field):
             return None
         if field.patterns and raw is not None:
-            return read_resident_number(NumberFormat(field.patterns, self.spelling), raw)
+            return read_resident_number(self._get_number_format(field), raw)
         if field.is_subject:
-            raw = read_whole_number(raw)
+            raw = raw.strip(BLANKS) if type(raw) is str else read_whole_number(raw)
+        width = self._get_code_width(field) if self.code_widths else 0
+        if width and re.fullmatch(describe_spoiled_codes(width), str(raw)):
+            raise CoercionError(
+                f"{field.name} has a code that has lost its leading zeros, or gained an apostrophe "
+                "or the suffix .0; correct it in the source, or correct code_widths"
+            )
         if self.may_be_rounded and field.type == "text":
             check_not_rounded(field, raw)
         return to_value(field, raw, self.for_field(field))
+
+    def describe_column(self, field: SourceField, column_type: str) -> SnapshotColumn:
+        """Return what `casts` needs to read a field's column, of a DuckDB type, like `convert`."""
+        return SnapshotColumn(
+            type=column_type,
+            notation=self.for_field(field) if column_type == "VARCHAR" else None,
+            null_values=self.get_null_values(field),
+            spelling=self.spelling,
+            zeros_max=self._get_number_format(field).zeros_max,
+            code_width=self._get_code_width(field),
+        )
+
+    def expand_spellings(self, condition: Condition) -> Condition:
+        """Convert a lookup to one of the cells that may stand for its identifiers. Keep others."""
+        field = condition.field
+        if not field.is_subject:
+            return condition
+        cells = self.list_similar_cells(condition)
+        for identifier in condition.operands:
+            cells += list_spellings(field, identifier, self.spelling)
+            if not field.patterns and identifier.isdigit():  # It may have lost its zeros.
+                cells.append(identifier.lstrip("0") or "0")
+        return Condition(field, "in", tuple(dict.fromkeys(cells)))
+
+    def list_similar_cells(self, condition: Condition) -> list[str]:
+        """See `IdentifierColumn.list_similar_cells`."""
+        column = self.identifier_columns.get(condition.field.name)
+        return column.list_similar_cells(condition) if column else []
+
+    def _get_number_format(self, field: SourceField) -> NumberFormat:
+        column = self.identifier_columns.get(field.name)
+        return NumberFormat(field.patterns, self.spelling, column.zeros_max if column else None)
+
+    def _get_code_width(self, field: SourceField) -> int:
+        is_code = field.type == "text" and not field.is_subject
+        return self.code_widths.get(field.name, 0) if is_code else 0
 
     def get_null_values(self, field: SourceField) -> frozenset[str]:
         """Return the placeholders of a field."""
@@ -281,6 +340,16 @@ class Notations:
 NO_NOTATIONS = Notations()
 
 
+class ScanStore(Protocol):
+    """Keeps the scans of a department's identifier columns across restarts. Methods block."""
+
+    def get(self, source: str) -> bytes | None:
+        """Return what was stored for a source, or None."""
+
+    def put(self, source: str, content: bytes) -> None:
+        """Replace what is stored for a source."""
+
+
 class Source(ABC):
     """One table in a department's system. All methods are blocking.
 
@@ -290,6 +359,7 @@ class Source(ABC):
         notations: How the source writes its values.
         may_be_empty: Whether a file or table without rows is served. Otherwise reads fail with
             `EmptySource`.
+        scan_store: Where a running node remembers the results of `scan_identifiers`.
     """
 
     name: str
@@ -297,6 +367,7 @@ class Source(ABC):
     local_file: LocalFile | None = None
     notations: Notations = NO_NOTATIONS
     may_be_empty = False
+    scan_store: ScanStore | None = None
 
     def get_number_format(self, field: SourceField) -> NumberFormat:
         """Return the format of a resident field's numbers, with this source's spelling."""
@@ -407,6 +478,9 @@ class Source(ABC):
         """Return a value that changes when the source is modified, or None if unknown."""
         return None
 
+    def drop_edition(self) -> None:  # noqa: B027 - only files have editions
+        """Read the file again before serving it. Does not block."""
+
     @abstractmethod
     def close(self) -> None:
         """Close the connections."""
@@ -430,7 +504,19 @@ class Source(ABC):
 
     def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:
         """Return the queries that the node's checks may run, each for at most `rows` rows."""
-        return [Query(limit=rows, published=tuple(fields))]
+        # Malformed identifiers are reported separately, and only if they have not been accepted.
+        return [Query(limit=rows, published=tuple(fields), accepted_malformed=UNLIMITED)]
+
+    def scan_identifiers(self, field: SourceField) -> IdentifierColumn:
+        """Scan a subject field for the cells that lookups must know of. Raises like `read`.
+
+        Only databases and files can be scanned. The default finds no cells.
+        """
+        return IdentifierColumn()
+
+    def has_similar_cells(self, condition: Condition) -> bool:
+        """Return whether a checked lookup searches for more than its usual spellings."""
+        return bool(self.notations.list_similar_cells(condition))
 
     def scan_column(
         self, field: SourceField, shapes: Sequence[str] = (), *, limit: int | None = None
@@ -440,8 +526,7 @@ class Source(ABC):
         Only databases and files can be scanned. The default provides no cells.
 
         Args:
-            shapes: Cells that match one of these as a whole may be skipped. Each is a sequence of
-                classes, such as `[0-9][0-9X]`, and so both a regular expression and a glob.
+            shapes: Regular expressions. Cells that match one as a whole may be skipped.
             limit: The most cells to provide.
         """
         return nullcontext(ColumnScan(0, ()))
@@ -470,7 +555,7 @@ class Source(ABC):
 
         Raises:
             SourceUnavailable: The source is down or timed out.
-            SourceDataError: The source has no usable test record.
+            SourceDataError: The source is empty, or has no usable test record.
         """
         for field in fields:
             if field.patterns and (problem := self.get_number_format(field).find_spelling_error()):
@@ -488,6 +573,8 @@ class Source(ABC):
                         timeout_s=timeout_s,
                     ):
                         pass
+            except EmptySource:
+                raise
             except QueryRefused as error:
                 return FieldMismatch(str(error))
             except SourceDataError as error:
@@ -524,7 +611,14 @@ class SourceRegistry:
 
     def __init__(self, by_dataset: Mapping[str, Source]) -> None:
         self._by_dataset = dict(by_dataset)
+        self._scan_store: ScanStore | None = None
         self._threads = ThreadPoolExecutor(SAMPLE_THREADS, thread_name_prefix="sample")
+
+    def remember_scans(self, store: ScanStore | None) -> None:
+        """Set `Source.scan_store`, also for the sources of later reloads."""
+        self._scan_store = store
+        for source in self._by_dataset.values():
+            source.scan_store = store
 
     async def run_in_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
         """Run a function that describes or validates a source in the dedicated thread pool.
@@ -550,6 +644,7 @@ class SourceRegistry:
     def replace_all(self, others: "SourceRegistry") -> "SourceRegistry":
         """Switch to the sources of `others`, and return the previous ones without closing them."""
         previous = SourceRegistry(self._by_dataset)
+        others.remember_scans(self._scan_store)
         self._by_dataset = dict(others)
         return previous
 
@@ -614,13 +709,14 @@ def convert_and_filter(
     notations: Notations = NO_NOTATIONS,
     position: Callable[[Sequence[object]], str] | None = None,
     key: Callable[[Sequence[object]], str | None] = lambda _: None,
+    collated: Sequence[SourceField] = (),
 ) -> Iterator[Row]:
     """Convert raw rows to canonical values, and apply the query's conditions and limit.
 
     A lookup skips the rows of other persons before it examines their values. These persons are not
-    tagged, so they must not be able to cause an error. Neither can the rows outside the row filter
-    when all rows are requested. A row within the row filter whose identifier only resembles a
-    requested one fails the lookup, because it may be that person's.
+    tagged, so they must not be able to cause an error. Neither can a row outside the row filter:
+    its invalid cells are read as null. A row within the row filter whose identifier only resembles
+    a requested one fails the lookup, because it may be that person's.
 
     Args:
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
@@ -630,6 +726,8 @@ def convert_and_filter(
             the caller must not apply the limit of a query with conditions itself.
         position: Describes a row's location for error messages. The default is the row number.
         key: Identifies a row for the operator. The fallback is the row's data subject.
+        collated: The subject fields for which the source returns only the rows that its own
+            comparison finds. Their cells count as resembling a requested identifier.
 
     Raises:
         SourceDataError: A value does not match its field's type.
@@ -639,7 +737,8 @@ def convert_and_filter(
     columns = required_fields(fields, query)
     indexes = {field.name: index for index, field in enumerate(columns)}
     matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
-    is_named = _build_naming_test(columns, query, notations)
+    row_filter = [(indexes[name], test) for name, test in build_matchers(Query(query.row_filter))]
+    is_named = _build_naming_test(columns, query, notations, collated)
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
@@ -663,10 +762,12 @@ def convert_and_filter(
                     columns[index], converted[index], previous
                 )
         except CoercionError as error:
-            where = position(values) if position else f"row {number + 1} of the result"
-            row = key(values) or _describe_by_subject(columns, values) or ""
-            kind = AmbiguousSourceData if isinstance(error, AmbiguousValue) else SourceDataError
-            raise kind(f"{error} ({where})", public_detail=str(error), row=row) from None
+            if not _fails_a_condition(columns, values, row_filter, notations):
+                where = position(values) if position else f"row {number + 1} of the result"
+                row = key(values) or _describe_by_subject(columns, values) or ""
+                kind = AmbiguousSourceData if isinstance(error, AmbiguousValue) else SourceDataError
+                raise kind(f"{error} ({where})", public_detail=str(error), row=row) from None
+            converted = list(map(partial(_convert_or_none, notations), columns, values))
         if not all(matches(converted[index]) for index, matches in matchers):
             continue
         yielded += 1
@@ -676,7 +777,10 @@ def convert_and_filter(
 
 
 def _build_naming_test(
-    columns: Sequence[SourceField], query: Query, notations: Notations
+    columns: Sequence[SourceField],
+    query: Query,
+    notations: Notations,
+    collated: Sequence[SourceField],
 ) -> Callable[[Sequence[object]], bool]:
     """Return a test whether a lookup names a raw row's person. It raises CoercionError."""
     indexes = {field.name: index for index, field in enumerate(columns)}
@@ -692,20 +796,23 @@ def _build_naming_test(
         misspelt = None
         for index, matches, resembles in tests:
             if not matches(value := notations.convert(columns[index], values[index])):
-                if not resembles(value):
+                if not (resembles(value) or (value is not None and columns[index] in collated)):
                     return False
                 misspelt = columns[index]
         if misspelt is None:
             return True
-        row_filter = [(indexes[name], m) for name, m in build_matchers(Query(query.row_filter))]
-        if _fails_a_condition(columns, values, row_filter, notations):
-            return False
         raise CoercionError(
             f"{misspelt.name} is stored in a spelling that resembles a requested number, but is "
             "not the same; check the request's spelling, or have the provider correct the cell"
         )
 
     return is_named
+
+
+def _convert_or_none(notations: Notations, field: SourceField, raw: object) -> Value:
+    with suppress(CoercionError):
+        return notations.convert(field, raw)
+    return None
 
 
 def _fails_a_condition(

@@ -28,7 +28,7 @@ from node.gateway.sources.coercion import (
     ROUNDED_DIGITS,
     SCIENTIFIC_PATTERN,
 )
-from node.gateway.sources.file_filters import INTEGER_TYPES, NUMBER_TYPES
+from node.gateway.sources.file_filters import INTEGER_TYPES, NUMBER_TYPES, build_code_test
 from node.gateway.sources.file_tables import quote_literal
 from node.gateway.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
 from node.gateway.sources.parquet_files import PRINTED_TYPES
@@ -106,13 +106,17 @@ def build_cast(
     if column.type == "VARCHAR" and field.type != "text":
         is_null += f" OR {_strip(raw)} = ''"
     if field.patterns:
-        value = _to_resident_number(NumberFormat(field.patterns, column.spelling), text)
+        number_format = NumberFormat(field.patterns, column.spelling, column.zeros_max)
+        value = _to_resident_number(number_format, text)
     elif column.type != "VARCHAR":
         value = _from_native(field, raw, column.type)
     elif field.type == "text":
-        value = f"if({_is_rounded(raw)}, NULL, {raw})" if may_be_rounded else raw
+        value = trim_blanks(raw) if field.is_subject else raw
+        value = f"if({_is_rounded(raw)}, NULL, {value})" if may_be_rounded else value
     else:
         value = _from_string(field, raw, column.notation)
+    if column.code_width:
+        value = f"if({build_code_test(column)}, NULL, {value})"
     if null_values:
         spelled = f"if({raw}, 'True', 'False')" if column.type == "BOOLEAN" else text
         # Searching is much faster than stripping.
@@ -124,6 +128,16 @@ def build_cast(
     if column.type == "VARCHAR":
         has_zone = rf"regexp_matches({raw}, '\d[Tt ]+\d+([:.,].*| ?)[Z+-]')"
     return Cast(f"({is_null})", value, has_zone)
+
+
+def select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
+    """Return the SQL that selects a column, via a string where Python's type would be lossy."""
+    if column.type == "FLOAT":
+        return widen_float(column).sql
+    needs_cast = field.type in ("date", "timestamp") or (
+        field.type == "text" and re.match(r"ENUM|TIME|DATE|UUID", column.type)
+    )
+    return f"CAST({column.sql} AS VARCHAR)" if needs_cast else column.sql
 
 
 def build_match(condition: Condition, cast: Cast) -> str:

@@ -13,7 +13,7 @@ it accounts for an eighth of a node's start-up time.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 from urllib.parse import quote
@@ -33,6 +33,9 @@ from node.outbound.upstream import create_secret_reader
 
 DELIMITER_BYTES_MAX = 4
 """Maximum size of a CSV delimiter."""
+
+CODE_WIDTH_MAX = 1_000
+"""The largest count in DuckDB's regular expressions."""
 
 _Concurrency = Annotated[int, Meta(ge=1, le=CONCURRENCY_MAX)]
 
@@ -102,6 +105,8 @@ class FileSettings(StoredSettings):
     """Settings of a file of any format."""
 
     path: str
+    filled_fields: tuple[str, ...] | None = None
+    code_widths: dict[str, Annotated[int, Meta(ge=1, le=CODE_WIDTH_MAX)]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,6 +114,7 @@ class JsonSettings(FileSettings):
     """Settings of a JSON file."""
 
     rows: str | None = None
+    keys: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,6 +126,7 @@ class LayoutSettings(FileSettings):
     column_names: tuple[str, ...] | None = None
     skipped_labels: tuple[str, ...] = ()
     totals: Literal["keep", "skip"] | None = None
+    headings: tuple[tuple[str, ...], ...] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -128,6 +135,7 @@ class CsvSettings(LayoutSettings):
 
     delimiter: str = ","
     encoding: str = "utf-8"
+    final_line_break: bool | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -135,6 +143,7 @@ class SpreadsheetSettings(LayoutSettings):
     """Settings of an XLSX, XLS or ODS file."""
 
     sheet: str | None = None
+    other_sheets: tuple[str, ...] | None = None
 
 
 _SCHEMAS: dict[str, type[SourceSettings | ServiceSettings]] = {
@@ -237,7 +246,8 @@ def _file_source(name: str, settings: FileSettings, base: Path) -> Source:
         path=base / settings.path,
         file_format=cast("FileKind", settings.kind),
         columns=settings.columns,
-        notations=settings.notations,
+        filled_fields=settings.filled_fields,
+        notations=replace(settings.notations, code_widths=settings.code_widths or {}),
         **{key: value for key, value in vars(settings).items() if key not in common},
     )
 

@@ -1,11 +1,10 @@
 """Loads a CSV file as a table of strings, with its declared encoding, delimiter and layout."""
 
-import codecs
 import csv
 import re
 from codecs import BOM_UTF8
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -24,6 +23,8 @@ _ENCODING_REMEDY = "set encoding to the one that `concordat dataset propose` sug
 _SUBSTITUTE = "\ud800"
 """Stands for a delimiter of several characters. Decoded text never has a lone surrogate."""
 
+_LINE_BREAK, _DIGITS = re.compile("[\r\n]+"), re.compile("[0-9]+")
+
 csv.field_size_limit(ROW_BYTES_MAX)
 
 
@@ -37,15 +38,16 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
         InvalidFile: The file is malformed, or it contradicts the settings.
     """
     check_encoding(path, encoding)
+    totals: list[tuple[int, Mapping[str, str]]] = []
     try:
         with open_text(path, encoding) as file:
-            above = parse_records(list(islice(file, layout.header_lines)), delimiter)
+            above = list(parse_records(list(islice(file, layout.header_lines)), delimiter))
             names, name_lines = layout.column_names, 0
             if names is None:
                 names, name_lines = _read_names(file, delimiter)
             body = _Body(file, delimiter, layout.header_lines + name_lines + 1)
             table = _check_widths(body.read_table(layout.footer_lines), names, delimiter)
-            rows = layout.select_rows(above, table, body.read_footer(), len(names))
+            rows = layout.select_rows(above, table, body.read_footer(), names, totals)
             batches = encode_batches(TextRow(row.number, row.cells) for row in rows)
             stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
@@ -56,7 +58,9 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
         headings=layout.list_headings(above),
         final_line_break=None if layout.footer_lines else _ends_with_line_break(path),
     )
-    return replace(stored if all(names) else _without_blank_columns(stored), traits=traits)
+    return replace(
+        stored if all(names) else _without_blank_columns(stored), traits=traits, totals=totals
+    )
 
 
 def _ends_with_line_break(path: Path) -> bool:
@@ -111,13 +115,44 @@ def parse_records(
         for cells in reader:
             if is_long:
                 cells[:] = [cell.replace(_SUBSTITUTE, delimiter) for cell in cells]
+            if strict and start + reader.line_num > number + 1 and _has_rows(cells, delimiter):
+                raise InvalidFile(
+                    f"line {number}: quotation marks enclose whole rows; remove the stray marks, "
+                    'or write each as """", or save the table as XLSX',
+                    InvalidFile.QUOTES,
+                )
             yield Record(number, cells)
             number = start + reader.line_num
     except csv.Error:
         raise InvalidFile(
             f"line {number}: a quoted cell is too long, not closed, or followed by other text; "
-            "double the quotation marks inside cells, and check delimiter and footer_lines"
+            "double the quotation marks inside cells, and check delimiter and footer_lines",
+            InvalidFile.QUOTES,
         ) from None
+
+
+def _has_rows(cells: Sequence[str], delimiter: str) -> bool:
+    """Return whether a record of several lines is really rows between two stray quotation marks."""
+    spanning = [cell for cell in cells if _LINE_BREAK.search(cell)]
+    text = delimiter.join(
+        each if each in spanning else each.replace(delimiter, " ") for each in cells
+    )
+    lines = [line.split(delimiter) for line in _LINE_BREAK.split(text) if line.strip()]
+    if len(lines) < 2 or len(lines[0]) < 2 or len(set(map(len, lines))) > 1:
+        return False
+    # An address or a note can have as many delimiters as a row. But it has no tabs, does not start
+    # or end with a delimiter, and has no number or date where the row has one.
+    edges = (delimiter, "\r", "\n")
+    if delimiter == "\t" or any(
+        each.startswith(edges) or each.endswith(delimiter) for each in spanning
+    ):
+        return True
+    return any(
+        _DIGITS.search(one)
+        and _DIGITS.sub("9", one) == _DIGITS.sub("9", other)
+        and abs(len(one) - len(other)) < 2
+        for one, other in zip(lines[0], lines[-1], strict=True)
+    )
 
 
 class _Body:
@@ -166,14 +201,18 @@ def _check_widths(
             )
         elif record.filled:
             remedy = (
-                "for notes below the table, increase footer_lines. Otherwise, put cells with a "
+                "if the file is truncated, copy it again. For notes below the table, increase "
+                "footer_lines. Otherwise, put cells with a "
                 "delimiter into quotation marks, and a column without empty cells last, because "
                 "Excel leaves out empty ones at the end of a row"
             )
+            if len(cells) > width:
+                remedy = "put a cell that contains the delimiter into quotation marks"
             if index == 0:
                 remedy = "if there are lines above the header, set header_lines"
                 remedy += advise_delimiter(names, delimiter)
-            raise InvalidFile(f"line {number}: {len(cells)} cells under {width} columns; {remedy}")
+            problem = f"line {number}: {len(cells)} cells under {width} columns"
+            raise InvalidFile(f"{problem}; {remedy}", InvalidFile.CELLS)
 
 
 def advise_delimiter(names: Iterable[str], delimiter: str) -> str:

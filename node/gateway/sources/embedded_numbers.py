@@ -32,6 +32,7 @@ _OTHER_VALUES = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 
+_JOINED_NAME = re.compile(r"\b[A-Z][^\W\dA-Z_]+[/_-](?=\w)|(?<=\d)[/_-][A-Z][^\W\dA-Z_]+\b")
 _START = r"(?<![0-9A-Za-z+@$€£¥-])(?<![0-9A-Za-z][./_])"
 _END = r"(?![0-9A-Za-z%€元]|[-./_@][0-9A-Za-z])"
 
@@ -51,13 +52,14 @@ def find_numbers(number_format: NumberFormat, text: str) -> set[str]:
     if not text.strip().isdigit() and _AMOUNT.fullmatch(text):
         return set()
     text = _OTHER_VALUES.sub(" ", _ESCAPE.sub(" ", text))
+    text = _JOINED_NAME.sub(" ", text)
     found = {match[1] for each in group.finditer(text) for match in number.finditer(each[0])}
     return {each for each in found if each.strip("0")}  # Registers store 0 for "unknown".
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _compile(number_format: NumberFormat) -> tuple[re.Pattern[str], re.Pattern[str]]:
-    """Return expressions for one number, and for numbers that only slashes join to each other."""
+    """Return expressions for one number, and for numbers that only / or - joins to each other."""
     shapes: list[tuple[str, ...]] = []
     for positions in map(parse_pattern, number_format.patterns):
         shapes += [positions, spell_positions(positions, number_format.spelling)]
@@ -67,4 +69,4 @@ def _compile(number_format: NumberFormat) -> tuple[re.Pattern[str], re.Pattern[s
     number = "|".join("".join(f"[{re.escape(each)}]" for each in shape) for shape in longest_first)
     item = rf"({number})(?:\.0)?"  # as a list of floats has them
     flags = re.IGNORECASE | re.ASCII
-    return re.compile(item, flags), re.compile(f"{_START}{item}(?:/{item})*{_END}", flags)
+    return re.compile(item, flags), re.compile(f"{_START}{item}(?:[/-]{item})*{_END}", flags)

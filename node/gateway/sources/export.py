@@ -25,7 +25,7 @@ from typing import Literal
 
 import duckdb
 
-from contracts.catalogue import Condition, Query, QueryRefused, SourceField
+from contracts.catalogue import Query, QueryRefused, SourceField
 from node.gateway.sources.base import (
     Row,
     Source,
@@ -128,13 +128,13 @@ def write_export(
     source: Source,
     *,
     fields: Sequence[SourceField],
-    conditions: Sequence[Condition],
+    query: Query,
     file_format: FileFormat,
     write: Callable[[bytes], None],
     cancelled: threading.Event,
     timeout_s: float,
 ) -> int:
-    """Write the rows that meet all conditions as one file, in no particular order. Blocking.
+    """Write the rows that match a query as one file, in no particular order. Blocking.
 
     Memory is bounded, nothing is stored on disk, and no thread outlives the call.
 
@@ -151,7 +151,7 @@ def write_export(
         SourceUnavailable: The source is down, timed out, or changed while it was read.
         SourceDataError: A value does not fit its field's type.
     """
-    query = Query(tuple(conditions), select_all=True)
+    query = replace(query, select_all=True)
     required = required_fields(fields, query)
     deadline_s = time.monotonic() + timeout_s
 

@@ -13,8 +13,9 @@ from node.gateway.sources.coercion import (
     float_bounds,
     unicode_variants,
 )
+from node.gateway.sources.file_tables import quote_literal
 from node.gateway.sources.snapshots import SnapshotColumn
-from node.gateway.sources.subject_fields import expand_spellings, select_integers
+from node.gateway.sources.subject_fields import select_integers
 
 INTEGER_TYPES = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?")
 NUMBER_TYPES = re.compile(f"{INTEGER_TYPES.pattern}|DECIMAL.*|FLOAT|DOUBLE")
@@ -45,23 +46,25 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
     """Translate a condition into a DuckDB clause, or return None if it cannot be pushed down.
 
     The clause also accepts values that DuckDB cannot parse, strings in another notation, which it
-    might misread, and, if `may_be_rounded`, text that a spreadsheet may have rounded.
+    might misread, spoiled codes and, if `may_be_rounded`, text that a spreadsheet may have rounded.
+    A lookup must already list the stored spellings (`Notations.expand_spellings`).
     """
     column, declared, notation = source.sql, source.type, source.notation
     rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')"
     operator = condition.operator
-    operands = expand_spellings(condition, source.spelling).operands
+    operands = condition.operands
+    spoiled = f" OR {build_code_test(source)}" if source.code_width else ""
     if condition.field.type == "text" and NUMBER_TYPES.fullmatch(declared):
         if not condition.field.is_subject and not INTEGER_TYPES.fullmatch(declared):
             return None
         digits = [str(number) for number in select_integers(operands)]
         numbers = ", ".join([f"TRY_CAST(? AS {declared})"] * len(digits))
-        return Clause(f"{column} IN ({numbers})" if digits else "false", digits)
+        return Clause((f"{column} IN ({numbers})" if digits else "false") + spoiled, digits)
     if condition.field.type == "text" and declared == "VARCHAR":
         rounded = rounded if may_be_rounded and not condition.field.patterns else ""
         non_ascii = f"strlen({column}) <> length({column})"
         variants, is_complete = unicode_variants(operands)
-        clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
+        clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}{spoiled}"
         return Clause(clause if is_complete else f"{clause} OR {non_ascii}", variants)
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and INTEGER_TYPES.fullmatch(declared):
@@ -94,6 +97,12 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
             pattern = locale_formats.PATTERNS[notation] if notation else _PLAIN_DATE
             return _range_clause(parsed, operator, bounds, column, pattern)
     return None
+
+
+def build_code_test(column: SnapshotColumn) -> str:
+    """Return a test for the cells that contradict a column's `code_width`."""
+    pattern = quote_literal(locale_formats.describe_spoiled_codes(column.code_width))
+    return f"regexp_full_match({column.sql}::VARCHAR, {pattern})"
 
 
 def _range_clause(

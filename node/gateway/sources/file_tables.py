@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
 import duckdb
 
@@ -16,9 +17,27 @@ from node.gateway.sources.subject_fields import EXACT_FLOAT_MAX
 
 FileKind = Literal["csv", "parquet", "json", "xlsx", "xls", "ods"]
 
+SPREADSHEET_KINDS = ("xlsx", "xls", "ods")
+
 
 class InvalidFile(Exception):
-    """A file does not match its settings. The message gives a remedy, but never a row's content."""
+    """A file does not match its settings. The message gives a remedy, but never a row's content.
+
+    Attributes:
+        fault: The kind of fault, for consumers.
+    """
+
+    MALFORMED = "the file is truncated, or is not in the declared format"
+    ENCODING = "the file is not in the declared encoding"
+    QUOTES = "the file has stray quotation marks, or is truncated"
+    CELLS = "the file has a line of another width: it may be truncated, or have another separator"
+    LAYOUT = "the file's titles, headings, totals or notes have changed"
+    GRID = "the sheet has merged cells, hidden rows, or other content beside its table"
+    SHEETS = "the workbook's sheets have changed"
+
+    def __init__(self, message: str, fault: str = MALFORMED) -> None:
+        super().__init__(message)
+        self.fault = fault
 
 
 class FileHandle:
@@ -36,10 +55,49 @@ class FileHandle:
 
 @dataclass(frozen=True, slots=True)
 class ColumnFault:
-    """Why a column cannot be read, unless `placeholder` is one of its field's `null_values`."""
+    """Why cells cannot be read, unless `placeholder` is one of their field's `null_values`.
+
+    Attributes:
+        cell: The string that stands for them in the table, or None if the whole column is affected.
+    """
 
     message: str
     placeholder: str | None = None
+    cell: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FileTraits:
+    """What a steward saw of a file, and a later edition can contradict.
+
+    Each is a setting of the same name. It is None if it is not recorded, or does not apply.
+
+    Attributes:
+        headings: The skipped lines with several cells, if the settings name the columns.
+        other_sheets: The workbook's other sheets, if the settings name one.
+        final_line_break: Whether a CSV file's last row ends with one.
+        keys: Those of a JSON file's rows.
+        filled_fields: The fields without an empty cell. They depend on more than the file.
+    """
+
+    headings: tuple[tuple[str, ...], ...] | None = None
+    other_sheets: tuple[str, ...] | None = None
+    final_line_break: bool | None = None
+    keys: tuple[str, ...] | None = None
+    filled_fields: tuple[str, ...] | None = None
+
+    def list_settings(self, *, without: FileTraits) -> dict[str, Any]:
+        """Return the settings that record these traits, unless they are already declared."""
+        settings: dict[str, Any] = {}
+        if self.headings and without.headings is None:
+            settings["headings"] = [list(map(glob.escape, line)) for line in self.headings]
+        if self.other_sheets is not None and without.other_sheets is None:
+            settings["other_sheets"] = list(self.other_sheets)
+        if self.final_line_break and without.final_line_break is None:
+            settings["final_line_break"] = True
+        if self.keys and without.keys is None:
+            settings["keys"] = list(self.keys)
+        return settings
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +116,8 @@ class FileTable:
             format, to which no declared notation applies.
         text_columns: The indexes of the VARCHAR columns that the file itself marks as text.
         faults: By column index.
+        has_any_column: Whether the file is a JSON array without rows, and so without keys.
+        totals: The first rows that were skipped as totals: their numbers, and their cells by name.
     """
 
     names: tuple[str, ...]
@@ -67,6 +127,21 @@ class FileTable:
     has_typed_cells: bool = False
     text_columns: frozenset[int] = frozenset()
     faults: Mapping[int, Sequence[ColumnFault]] = field(default_factory=dict)
+    traits: FileTraits = FileTraits()
+    has_any_column: bool = False
+    totals: Sequence[tuple[int, Mapping[str, str]]] = ()
+    kind: FileKind = "csv"
+
+    @property
+    def is_grid(self) -> bool:
+        """Whether it is a CSV file or a sheet, where an empty cell is null."""
+        return self.kind not in ("json", "parquet")
+
+    def describe_position(self, number: object) -> str:
+        """Describe where the row with this `number` is."""
+        if self.kind == "csv":
+            return f"line {number} of the file"
+        return f"row {number} of the {'sheet' if self.is_grid else 'file'}"
 
     def expression(self, index: int, field: SourceField, notation: Notation | None) -> str:
         """Return the SQL for a column. Typed numbers are spelled so that `notation` reads them."""

@@ -1,33 +1,34 @@
 """A source backed by a CSV, Parquet or JSON file or a spreadsheet.
 
-Parquet is read in place. Any other format is parsed and checked as a whole, once per version of the
-file, and kept in memory. Conditions are pushed down to DuckDB, with extensions and other file
-access disabled, and `convert_and_filter` evaluates them again. Rows are returned in file order.
-Errors give the location of a problem, but never the file's content.
-
-A read fails if the file changes during it. A partially written file cannot always be detected, so
-writers must replace the file atomically by renaming.
+Parquet is read in place. Any other format is parsed once per edition (`editions`), and kept in
+memory. No edition is served before `file_checks` has examined it. Conditions are pushed down to
+DuckDB, with extensions and other file access disabled, and `convert_and_filter` evaluates them
+again. Rows are returned in file order. Errors give the location of a problem, but never the file's
+content.
 """
 
 from __future__ import annotations
 
 import difflib
 import os
-import re
 import stat
 import threading
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 from weakref import WeakValueDictionary
 
 import duckdb
+from cachetools import LRUCache
 
-from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.sources import csv_files
+from common.identifiers import BLANKS
+from contracts.access_modes import naming_conditions
+from contracts.catalogue import FIELDS_MAX, Condition, Query, QueryRefused, SourceField
+from node.gateway.sources import csv_files, file_checks, number_columns
 from node.gateway.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -35,6 +36,7 @@ from node.gateway.sources.base import (
     Column,
     ColumnNotFound,
     ColumnScan,
+    EmptySource,
     FieldMismatch,
     Notations,
     Row,
@@ -48,15 +50,19 @@ from node.gateway.sources.base import (
     get_codec,
     required_fields,
 )
-from node.gateway.sources.casts import build_cast, build_match, can_cast, widen_float
-from node.gateway.sources.coercion import LEADING_ZERO_PATTERN
+from node.gateway.sources.casts import build_cast, build_match, can_cast, select_losslessly
+from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
 from node.gateway.sources.digests import LocalFile
+from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
+from node.gateway.sources.file_checks import ColumnReport, EditionFault
 from node.gateway.sources.file_filters import NUMBER_TYPES, Clause, push_down
 from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
+    ColumnFault,
     FileHandle,
     FileKind,
     FileTable,
+    FileTraits,
     InvalidFile,
     create_database,
     quote_literal,
@@ -67,21 +73,53 @@ from node.gateway.sources.layouts import Layout
 from node.gateway.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
 from node.gateway.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.gateway.sources.spreadsheets import load_sheet
-from node.gateway.sources.subject_fields import UNSUITABLE_TYPE, check_numeric_lookups
+from node.gateway.sources.subject_fields import (
+    UNSUITABLE_TYPE,
+    IdentifierColumn,
+    check_numeric_lookups,
+)
 
 DESCRIBE_TIMEOUT_S = 60.0
 
-SPREADSHEET_KINDS = ("xlsx", "xls", "ods")
+FIELD_SETS_MAX = 16
+"""For how many sets of fields an edition's findings are cached. A dataset has one."""
 
 
-@dataclass(frozen=True)
+class _Findings(NamedTuple):
+    """The result of examining an edition for a set of fields.
+
+    Attributes:
+        reports: For the fields that have a column, by name.
+        notations: With the scans of the subject fields.
+    """
+
+    reports: Mapping[str, ColumnReport]
+    notations: Notations
+    fault: EditionFault | None
+    has_rows: bool
+
+
+@dataclass
 class _OpenFile:
-    version: object
+    """An edition, with what is known about it."""
+
     table: FileTable
     database: duckdb.DuckDBPyConnection
+    written: tuple[int, int]
+    lock: threading.RLock = field(default_factory=threading.RLock)
+    reports: LRUCache[object, ColumnReport] = field(
+        default_factory=lambda: LRUCache(4 * FIELDS_MAX)
+    )
+    findings: LRUCache[object, _Findings] = field(default_factory=lambda: LRUCache(FIELD_SETS_MAX))
 
 
-_OPEN_FILES: WeakValueDictionary[object, _OpenFile] = WeakValueDictionary()
+class _FaultyCell(UnconvertibleText):
+    """A cell of a sheet that has an error in place of a value."""
+
+    PROBLEM = "has a cell with an error, or a number that a spreadsheet rounded; correct the sheet"
+
+
+_LOADERS: WeakValueDictionary[object, EditionLoader[_OpenFile]] = WeakValueDictionary()
 """The files that any source has open, so that reloading the configuration parses none again."""
 
 
@@ -94,6 +132,7 @@ class FileSource(Source):
         header_lines: See `Layout`, also for the arguments up to `totals`.
         sheet: The name of a workbook's sheet. It is required if there are several.
         rows: The JSONPath to the rows of a JSON file, if they are not at its top level.
+        headings: See `FileTraits`, also for the following arguments.
 
     Raises:
         LookupError: The encoding is unknown.
@@ -116,6 +155,11 @@ class FileSource(Source):
         totals: Literal["keep", "skip"] | None = None,
         sheet: str | None = None,
         rows: str | None = None,
+        headings: tuple[tuple[str, ...], ...] | None = None,
+        other_sheets: tuple[str, ...] | None = None,
+        final_line_break: bool | None = None,
+        keys: tuple[str, ...] | None = None,
+        filled_fields: tuple[str, ...] | None = None,
         notations: Notations = NO_NOTATIONS,
     ) -> None:
         self.name = name
@@ -129,14 +173,25 @@ class FileSource(Source):
         self._sheet = sheet
         self._rows = None if rows is None else parse_location(rows)
         self.notations = replace(notations, may_be_rounded=file_format not in ("parquet", "json"))
-        self._lock = threading.Lock()
-        self._cached: _OpenFile | None = None
-        self._failure: tuple[object, str] | None = None
+        self._traits = FileTraits(headings, other_sheets, final_line_break, keys, filled_fields)
+        self._settings_key = repr((self._columns, self.notations, self._traits))
+        self._published: Sequence[SourceField] = ()
+        self._loader: EditionLoader[_OpenFile] | None = None
+        self._get_loader()  # A reload soon closes the source that holds the loaded file.
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
-        """Load the file, so that a missing or invalid one uses up no grant."""
-        with self._open(DESCRIBE_TIMEOUT_S) as file:
+        """Load and examine the file, so that a missing or invalid one uses up no grant."""
+        self._published = query.published
+        with self._open(timeout_s) as file:
+            self._check_edition(file, (), query)
             check_numeric_lookups(query, lambda field: self._is_numeric(file, field, timeout_s))
+        for condition in query.conditions:
+            texts = condition.without_null().operands if condition.field.type == "text" else ()
+            if any(text != text.strip(BLANKS) for text in texts):
+                raise QueryRefused(
+                    f"{condition.field.name} is read without the blanks around its values, so "
+                    "remove them from the query or the grant's row filter"
+                )
 
     def stream(
         self,
@@ -148,56 +203,73 @@ class FileSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in file order."""
-        with self._open(timeout_s) as file, _connect(file, timeout_s) as connection:
-            deadline_s = time.monotonic() + timeout_s
+        with self._open(timeout_s) as file:
             required = required_fields(fields, query)
-            columns = self._find_fields(file.table, required)
-            selected = [_select_losslessly(field, columns[field.name]) for field in required]
+            findings = self._check_edition(file, required, query)
+            columns = self._get_columns(file, findings, required)
+            faulty = {
+                each.name: cells
+                for each in required
+                if (cells := {fault.cell for fault in self._list_faults(file.table, each)})
+            }
             clauses = [
-                self._push_down(condition, columns[condition.field.name])
-                for condition in query.conditions
+                None
+                if each.field.name in faulty
+                else _push_down(each, columns[each.field.name], findings.notations)
+                for each in query.conditions
             ]
             pushed = [clause for clause in clauses if clause is not None]
             where = " AND ".join(f"({clause.sql})" for clause in pushed) or "true"
             values = [value for clause in pushed for value in clause.parameters]
+            selected = [select_losslessly(field, columns[field.name]) for field in required]
             outputs = ", ".join([*selected, "number"])
             statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
             if all(each and each.is_exact and not self.notations.null_values for each in clauses):
                 statement += " LIMIT ?"
                 values.append(min(query.limit or rows_max + 1, rows_max + 1))
-            yield from convert_and_filter(
-                fields,
-                self._iter_rows(connection.execute(statement, values), file.version),
-                query=query,
-                deadline_s=deadline_s,
-                notations=self.notations,
-                position=lambda row: self._describe_position(row[-1]),
-            )
+            with _connect(file, timeout_s) as connection:
+                deadline_s = time.monotonic() + timeout_s
+                rows = self._iter_rows(connection.execute(statement, values), file)
+                if faulty:
+                    by_index = [faulty.get(each.name, set()) for each in required]
+                    rows = map(partial(_mark_faulty_cells, by_index), rows)
+                yield from convert_and_filter(
+                    fields,
+                    rows,
+                    query=query,
+                    deadline_s=deadline_s,
+                    notations=findings.notations,
+                    position=lambda row: file.table.describe_position(row[-1]),
+                )
 
     @contextmanager
     def open_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
-    ) -> Iterator[FileSnapshot]:
+    ) -> Iterator[FileSnapshot | None]:
         """Provide the file as a DuckDB relation, with its encoding and layout applied.
 
         Only Parquet has columns other than strings. Leaving the context raises SourceUnavailable if
-        the file has changed.
+        such a file has been overwritten. A sheet with faulty cells is read row by row.
         """
         with self._open(timeout_s) as file:
-            columns = self._find_fields(file.table, required_fields(fields, query))
+            required = required_fields(fields, query)
+            columns = self._get_columns(file, self._check_edition(file, required, query), required)
+            if any(self._list_faults(file.table, each) for each in required):
+                yield None
+                return
             yield FileSnapshot(
                 path=file.table.handle.path,
                 relation=file.table.relation,
                 columns=columns,
                 may_be_rounded=self.notations.may_be_rounded,
             )
-            self._check_unchanged(file.version)
+            self._check_unchanged(file)
 
     def describe(self) -> tuple[Column, ...]:
         """List the columns. Parquet declares their types, and JSON tells text from numbers."""
-        with self._open(DESCRIBE_TIMEOUT_S) as file:
+        with self._open() as file:
             columns = []
-            for index, name in enumerate(file.table.names):
+            for index, name in enumerate(() if file.table.has_any_column else file.table.names):
                 native = file.table.types[index]
                 is_typed = self._kind == "parquet" or index in file.table.text_columns
                 columns.append(Column(name, get_field_type(native) if is_typed else None, native))
@@ -213,8 +285,8 @@ class FileSource(Source):
         Raises:
             SourceDataError, SourceUnavailable: The column cannot be read.
         """
-        with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, DESCRIBE_TIMEOUT_S) as cursor:
-            index = self._find_column(file.table, self._columns.get(field, field))
+        with self._open() as file, _connect(file, DESCRIBE_TIMEOUT_S) as cursor:
+            index = self._find_column(file.table, field)
             is_typed = f"n{index}" if file.table.has_typed_cells else "false"
             columns = f"c{index}::VARCHAR AS value, {is_typed} AS is_typed, number"
             cells = f"FROM {file.table.relation} SELECT {columns}"
@@ -225,72 +297,198 @@ class FileSource(Source):
         self, field: SourceField, shapes: Sequence[str] = (), *, limit: int | None = None
     ) -> Iterator[ColumnScan]:
         """See `Source.scan_column`."""
-        with self._open(SCAN_TIMEOUT_S) as file, _connect(file, SCAN_TIMEOUT_S) as connection:
-            cell = _select_losslessly(field, self._find_fields(file.table, [field])[field.name])
-            has_shape, skipped = "false", 0
-            if shapes:
-                has_shape = f"regexp_full_match({cell}::VARCHAR, {quote_literal('|'.join(shapes))})"
-                count = f"FROM {file.table.relation} SELECT count(*) WHERE {has_shape}"
-                [(skipped,)] = connection.execute(count).fetchall()
-            where = f"{cell} IS NOT NULL AND NOT {has_shape}"
-            select = f"FROM {file.table.relation} SELECT {cell} WHERE {where}"
-            cursor = connection.execute(select if limit is None else f"{select} LIMIT {limit}")
-            yield ColumnScan(skipped, (row[0] for row in self._iter_rows(cursor, file.version)))
+        with self._open() as file:
+            column = self._find_field(file.table, field)
+            with self._scan(file, select_losslessly(field, column), shapes, limit) as scan:
+                yield scan
+
+    def scan_identifiers(self, field: SourceField) -> IdentifierColumn:
+        """Return that part of the current edition's findings."""
+        with self._open() as file:
+            return self._examine_column(file, field).identifiers or IdentifierColumn()
+
+    def has_similar_cells(self, condition: Condition) -> bool:
+        """See `Source.has_similar_cells`."""
+        with self._open(PROBE_TIMEOUT_S) as file:
+            column = self._examine_column(file, condition.field).identifiers
+            return bool(column and column.list_similar_cells(condition))
 
     def check_access(self) -> None:
         """Check that the file has a header and the configured columns."""
-        with self._open(DESCRIBE_TIMEOUT_S) as file, _connect(file, PROBE_TIMEOUT_S) as connection:
+        with self._open() as file, _connect(file, PROBE_TIMEOUT_S) as connection:
             connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
-            for column in self._columns.values():
-                self._find_column(file.table, column)
+            for name in self._columns:
+                self._find_column(file.table, name)
 
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
-        """Wait until the file is loaded, which may take longer than a sample, and then read one."""
-        with suppress(SourceDataError):  # the sample reports it for each field
-            self.check_access()
-        return super().sample(fields, **options)
+        """Like `Source.sample`, for all rows. Raises SourceDataError if the edition is wrong."""
+        with self._open() as file:
+            findings = self._examine(file, tuple(fields))
+            if (fault := findings.fault) and fault.field:
+                others = self.sample([each for each in fields if each.name != fault.field])
+                message = f"{self.name}: the file is not served: {fault.problem}"
+                first = findings.reports[fault.field].mismatch or FieldMismatch("")
+                return others | {fault.field: replace(first, message=message, is_cell=False)}
+            self._check_edition(file, (), *self.list_sample_queries(fields, 1))
+        # A sample shows what is wrong with a whole column, such as its absence or its type.
+        mismatches = super().sample(fields, **options)
+        for name, report in findings.reports.items():
+            if report.mismatch:
+                mismatches[name] = report.mismatch
+        return mismatches
+
+    def list_unrecorded_settings(self, fields: Sequence[SourceField]) -> dict[str, Any]:
+        """Return the missing settings by which later editions are checked, as this one has them.
+
+        Raises the same errors as `sample`.
+        """
+        with self._open() as file:
+            [query] = self.list_sample_queries(fields, 1)
+            reports = self._check_edition(file, (), query).reports
+            settings = file.table.traits.list_settings(without=self._traits)
+            widths = {
+                each.name: file_checks.measure_code_width(
+                    partial(_fetch_row, file), reports[each.name].column, each
+                )
+                for each in fields
+                if each.name in reports and each.name not in self.notations.code_widths
+            }
+            filled = file_checks.list_filled_fields(reports)
+            if filled and self._traits.filled_fields is None:
+                settings["filled_fields"] = filled
+        if widths := {name: width for name, width in widths.items() if width}:
+            settings["code_widths"] = {**self.notations.code_widths, **widths}
+        return settings
 
     def version(self) -> object:
-        """Return the file's timestamps, size and inode, or None if it is missing."""
+        """Return the file's version and whether its loading is delayed, or None if missing."""
         try:
-            status = self._path.stat()
+            version = read_version(self._path)
         except OSError:
             return None
-        return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
+        return version, self._get_loader().is_settling(version)
+
+    def drop_edition(self) -> None:
+        """See `Source.drop_edition`."""
+        self._get_loader().drop()
 
     def close(self) -> None:
         """Drop the in-memory database. It is freed after the last read that uses it."""
-        self._cached = None
+        self._loader = None
 
-    def _find_fields(
-        self, table: FileTable, fields: Sequence[SourceField]
-    ) -> dict[str, SnapshotColumn]:
-        columns = {}
-        for field in fields:
-            index = self._find_column(table, self._columns.get(field.name, field.name))
-            declared = table.types[index]
-            if reason := UNSUPPORTED_TYPES.get(declared):
-                raise SourceDataError(f"{self.name}: {table.names[index]} {reason}")
-            if field.is_subject and declared == "FLOAT":
-                raise SourceDataError(f"{self.name}: {table.names[index]} {UNSUITABLE_TYPE}")
-            null_values = self.notations.get_null_values(field)
-            for fault in table.faults.get(index, ()):
-                if fault.placeholder not in null_values:
-                    raise SourceDataError(f"{self.name}: {fault.message}")
-            notation = self.notations.for_field(field) if declared == "VARCHAR" else None
-            columns[field.name] = SnapshotColumn(
-                table.expression(index, field, notation),
-                declared,
-                notation,
-                null_values,
-                self.notations.spelling,
+    def _check_edition(
+        self, file: _OpenFile, required: Sequence[SourceField], query: Query
+    ) -> _Findings:
+        """Return an edition's findings. Raises SourceDataError if it must not serve the query."""
+        fields = {each.name: each for each in (*query.published, *required)}
+        findings = self._examine(file, tuple(fields.values()))
+        if fault := findings.fault:
+            error = SourceDataError(
+                f"{self.name}: the file is not served: {fault.problem}",
+                public_detail=fault.public_detail,
             )
-        return columns
+            error.operator_remedy = fault.remedy
+            raise error
+        scans = findings.notations.identifier_columns
+        named = [each.field.name for each in naming_conditions(query)]
+        filled = [scans[name].filled for name in named or scans if name in scans]
+        if not self.may_be_empty and not (any(filled) if filled else findings.has_rows):
+            raise EmptySource(self.name)
+        number_columns.check_columns(self.name, query, findings.notations)
+        return findings
+
+    def _examine(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> _Findings:
+        key = fields, self._settings_key
+        with file.lock:
+            if (findings := file.findings.get(key)) is None:
+                reports = {}
+                for each in fields:
+                    with suppress(SourceDataError):  # It fails the requests that need the column.
+                        reports[each] = self._examine_column(file, each)
+                scans = {k.name: v.identifiers for k, v in reports.items() if v.identifiers}
+                fetch = partial(_fetch_row, file)
+                findings = file.findings[key] = _Findings(
+                    {each.name: report for each, report in reports.items()},
+                    replace(self.notations, identifier_columns=scans),
+                    file_checks.find_edition_fault(fetch, file.table, reports, self._traits),
+                    has_rows=bool(fetch("1 LIMIT 1")),
+                )
+            return findings
+
+    def _examine_column(self, file: _OpenFile, field: SourceField) -> ColumnReport:
+        column = self._find_field(file.table, field)
+        key = field, column, self.notations.code_widths.get(field.name)
+        with file.lock:
+            if (report := file.reports.get(key)) is None:
+                index = self._find_column(file.table, field.name)
+                report = file_checks.examine_column(
+                    partial(_fetch_row, file),
+                    file.table,
+                    index,
+                    field,
+                    column,
+                    self.notations,
+                    self._columns.values(),
+                )
+                if field.is_subject:
+                    scan = partial(self._scan, file, select_losslessly(field, report.column))
+                    found = number_columns.scan_identifiers(scan, field, self.notations)
+                    column = replace(report.column, zeros_max=found.zeros_max)
+                    report = replace(report, column=column, identifiers=found)
+                for fault in self._list_faults(file.table, field)[:1]:
+                    report = replace(report, mismatch=FieldMismatch(fault.message, is_cell=True))
+                file.reports[key] = report
+            return report
+
+    @contextmanager
+    def _scan(
+        self, file: _OpenFile, cell: str, shapes: Sequence[str], limit: int | None
+    ) -> Iterator[ColumnScan]:
+        has_shape, skipped = "false", 0
+        if shapes:
+            has_shape = f"regexp_full_match({cell}::VARCHAR, {quote_literal('|'.join(shapes))})"
+            skipped, filled = _fetch_row(file, f"count(*) FILTER ({has_shape}), count({cell})")
+            limit = 0 if skipped == filled else limit
+        select = f"FROM {file.table.relation} SELECT {cell} WHERE {cell} IS NOT NULL"
+        select += f" AND NOT {has_shape}" + ("" if limit is None else f" LIMIT {limit}")
+        with _connect(file, SCAN_TIMEOUT_S) as connection:
+            rows = self._iter_rows(connection.execute(select), file)
+            yield ColumnScan(skipped, (row[0] for row in rows))
+
+    def _get_columns(
+        self, file: _OpenFile, findings: _Findings, fields: Sequence[SourceField]
+    ) -> dict[str, SnapshotColumn]:
+        """Return how to read each field. Raises SourceDataError for one that has no report."""
+        return {
+            each.name: (findings.reports.get(each.name) or self._examine_column(file, each)).column
+            for each in fields
+        }
+
+    def _find_field(self, table: FileTable, field: SourceField) -> SnapshotColumn:
+        index = self._find_column(table, field.name)
+        declared = table.types[index]
+        if reason := UNSUPPORTED_TYPES.get(declared):
+            raise SourceDataError(f"{self.name}: {table.names[index]} {reason}")
+        if field.is_subject and declared == "FLOAT":
+            raise SourceDataError(f"{self.name}: {table.names[index]} {UNSUITABLE_TYPE}")
+        for fault in self._list_faults(table, field):
+            if fault.cell is None or field.is_subject:  # Such an identifier may be anybody's.
+                detail = f"the sheet's column for {field.name} is hidden, or has unreadable cells"
+                raise SourceDataError(f"{self.name}: {fault.message}", public_detail=detail)
+        column = self.notations.describe_column(field, declared)
+        return replace(column, sql=table.expression(index, field, column.notation))
+
+    def _list_faults(self, table: FileTable, field: SourceField) -> list[ColumnFault]:
+        if not table.faults:
+            return []
+        faults = table.faults.get(self._find_column(table, field.name), ())
+        null_values = self.notations.get_null_values(field)
+        return [fault for fault in faults if fault.placeholder not in null_values]
 
     def _is_numeric(self, file: _OpenFile, field: SourceField, timeout_s: float) -> bool:
         """Return whether a field's column has numbers, and no cell that keeps a leading zero."""
         table = file.table
-        index = self._find_column(table, self._columns.get(field.name, field.name))
+        index = self._find_column(table, field.name)
         if not table.has_typed_cells:
             return NUMBER_TYPES.fullmatch(table.types[index]) is not None
         has_zero = f"regexp_matches(c{index}, '{LEADING_ZERO_PATTERN}')"
@@ -298,21 +496,11 @@ class FileSource(Source):
         with _connect(file, timeout_s) as connection:
             return connection.execute(select).fetchone() == (True,)
 
-    def _push_down(self, condition: Condition, column: SnapshotColumn) -> Clause | None:
-        may_be_rounded = self.notations.may_be_rounded
-        if not condition.tests_null:
-            return push_down(condition, column, may_be_rounded)
-        # Placeholders are spelled as Python spells a time, which DuckDB does not.
-        if not can_cast(condition.field, column) or any(":" in each for each in column.null_values):
-            return None
-        cast = build_cast(
-            condition.field, column, null_values=column.null_values, may_be_rounded=may_be_rounded
-        )
-        # An invalid value may be an undeclared placeholder, so it is read, and fails the query.
-        return Clause(f"coalesce({build_match(condition, cast)}, true)", ())
-
-    def _find_column(self, table: FileTable, column: str) -> int:
-        """Return a column's index. The error has a hint if the delimiter may be wrong."""
+    def _find_column(self, table: FileTable, field: str) -> int:
+        """Return the index of a field's column. The error has a hint about the delimiter."""
+        if table.has_any_column:
+            return 0
+        column = self._columns.get(field, field)
         try:
             return table.names.index(find_column(column, table.names, source=self.name))
         except SourceDataError:
@@ -320,82 +508,70 @@ class FileSource(Source):
                 raise
         # The names are not listed: they are somebody's values if an edition has lost its header.
         similar = difflib.get_close_matches(column, table.names, n=1, cutoff=0.8)
+        if (
+            self._kind == "csv"
+            and len(table.names) == 1
+            and (advice := csv_files.advise_delimiter(table.names, self._delimiter))
+        ):
+            raise InvalidFile(f"it has only one column{advice}", InvalidFile.CELLS)
         remedy = f"; did you mean {similar[0]}?" if similar else "; compare columns with the file"
         if self._kind == "csv":
             remedy += csv_files.advise_delimiter(table.names, self._delimiter)
         raise ColumnNotFound(f"{self.name}: there is no column {column}{remedy}")
 
-    def _describe_position(self, number: object) -> str:
-        if self._kind == "csv":
-            return f"line {number} of the file"
-        return f"row {number} of the {'sheet' if self._kind in SPREADSHEET_KINDS else 'file'}"
-
-    def _iter_rows(self, cursor: Any, version: object) -> Iterator[Sequence[object]]:
+    def _iter_rows(self, cursor: Any, file: _OpenFile) -> Iterator[Sequence[object]]:
         for page in fetch_pages(cursor.fetchmany):
-            self._check_unchanged(version)
+            self._check_unchanged(file)
             yield from page
 
-    def _check_unchanged(self, version: object) -> None:
-        if self.version() != version:
+    def _check_unchanged(self, file: _OpenFile) -> None:
+        """Raise SourceUnavailable if a Parquet file was overwritten. Other formats have a copy."""
+        if _read_write_state(file.table.handle) != file.written:
             raise SourceUnavailable(
                 f"{self.name}: the file changed while it was being read; try again. To update "
                 "it atomically, write a new file and rename it"
             )
 
     @contextmanager
-    def _open(self, timeout_s: float) -> Iterator[_OpenFile]:
-        """Provide the current version of the file, and translate the errors of reading it."""
+    def _open(self, timeout_s: float | None = None) -> Iterator[_OpenFile]:
+        """Provide the edition to serve, and translate the errors of reading it.
+
+        Args:
+            timeout_s: See `EditionLoader.get`.
+        """
+        file = None
         try:
-            mode = self._path.stat().st_mode
+            if not stat.S_ISREG(mode := self._path.stat().st_mode):
+                kind = "a directory" if stat.S_ISDIR(mode) else "a pipe or device"
+                raise SourceNotReached(f"{self.name}: {self._path.name} is {kind}; specify a file")
+            file = self._get_loader().get(self._load, timeout_s=timeout_s)
+            yield file
+        except EditionPending as pending:
+            raise SourceNotReached(
+                f"{self.name}: the file {pending}; try again",
+                public_detail=f"the source's file {pending}",
+            ) from None
         except OSError as error:
+            if file is not None:  # It is the caller's.
+                raise
             raise self._translate_os_error(error) from None
-        if not stat.S_ISREG(mode):
-            kind = "a directory" if stat.S_ISDIR(mode) else "a pipe or device"
-            raise SourceNotReached(f"{self.name}: {self._path.name} is {kind}; specify a file")
-        version = self.version()
-        try:
-            yield self._get_file(version, timeout_s)
         except duckdb.InterruptException:
             raise SourceUnavailable(f"{self.name}: the query timed out", cause="timeout") from None
         except duckdb.IOException:
             raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
         except InvalidFile as error:
-            self._check_unchanged(version)
-            raise SourceDataError(
-                f"{self.name}: the file cannot be read as {self._kind}: {error}"
-            ) from None
+            raise self._translate_invalid_file(error) from None
         except (duckdb.Error, UnicodeError):  # their messages may quote the file
-            self._check_unchanged(version)
-            raise SourceDataError(
-                f"{self.name}: the file is not valid {self._kind}, or its rows are too large"
-            ) from None
+            if file is not None:
+                self._check_unchanged(file)
+            raise self._translate_invalid_file(self._describe_damage()) from None
 
-    def _get_file(self, version: object, timeout_s: float) -> _OpenFile:
-        """Return the open file. Both it and the reason why it is invalid are cached.
+    def _describe_damage(self) -> InvalidFile:
+        return InvalidFile(f"it is not valid {self._kind}, or its rows are too large")
 
-        Loading may outlast an exchange's timeout. The next exchange then uses the result.
-        """
-        if not self._lock.acquire(timeout=timeout_s):
-            raise SourceNotReached(
-                f"{self.name}: the file is being loaded; try again", cause="timeout"
-            )
-        try:
-            if self._failure is not None and self._failure[0] == version:
-                raise InvalidFile(self._failure[1])
-            key = self._get_cache_key(version)
-            file = self._cached = _OPEN_FILES.get(key)
-            if file is None:
-                file = _OpenFile(version, *self._read_table())
-                self._check_unchanged(version)
-                self._cached = _OPEN_FILES[key] = file
-            return file
-        except InvalidFile as error:
-            self._failure = version, str(error)
-            raise
-        except OSError as error:
-            raise self._translate_os_error(error) from None
-        finally:
-            self._lock.release()
+    def _translate_invalid_file(self, error: InvalidFile) -> SourceDataError:
+        problem = f"{self.name}: the file cannot be read as {self._kind}: {error}"
+        return SourceDataError(problem, public_detail=error.fault)
 
     def _translate_os_error(self, error: OSError) -> SourceNotReached:
         problem, remedy = f"cannot be read: {error.strerror or 'unknown error'}", ""
@@ -407,11 +583,29 @@ class FileSource(Source):
         failure.operator_remedy = remedy
         return failure
 
-    def _get_cache_key(self, version: object) -> object:
-        """Return everything on which the result of `_read_table` depends."""
-        paths = frozenset(self._columns.values()) if self._kind == "json" else None
-        settings = self._encoding, self._delimiter, self._layout, self._sheet, self._rows, paths
-        return self._path, version, self._kind, settings
+    def _get_loader(self) -> EditionLoader[_OpenFile]:
+        """Return the loader. Sources share it if `_read_table` has the same result for them."""
+        if (loader := self._loader) is None:
+            paths = frozenset(self._columns.values()) if self._kind == "json" else None
+            settings = self._encoding, self._delimiter, self._layout, self._sheet, self._rows, paths
+            new = EditionLoader[_OpenFile](self._path, is_read_in_place=self._kind == "parquet")
+            loader = self._loader = _LOADERS.setdefault((self._path, self._kind, settings), new)
+        return loader
+
+    def _load(self) -> _OpenFile:
+        """Read the file, and examine the fields that requests use, so that none has to wait."""
+        try:
+            table, database = self._read_table()
+            file = _OpenFile(
+                replace(table, kind=self._kind), database, _read_write_state(table.handle)
+            )
+        except (duckdb.IOException, duckdb.InterruptException):
+            raise
+        except (duckdb.Error, UnicodeError):
+            raise self._describe_damage() from None
+        with suppress(duckdb.Error, SourceUnavailable):  # The first request reports it.
+            self._examine(file, tuple(self._published))
+        return file
 
     def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
         if self._kind == "parquet":
@@ -441,11 +635,30 @@ def _connect(file: _OpenFile, timeout_s: float) -> Iterator[duckdb.DuckDBPyConne
             timer.cancel()
 
 
-def _select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
-    """Return the SQL that selects a column, via a string where Python's type would be lossy."""
-    if column.type == "FLOAT":
-        return widen_float(column).sql
-    needs_cast = field.type in ("date", "timestamp") or (
-        field.type == "text" and re.match(r"ENUM|TIME|DATE|UUID", column.type)
+def _fetch_row(file: _OpenFile, select: str) -> tuple[Any, ...]:
+    with _connect(file, SCAN_TIMEOUT_S) as connection:
+        return connection.execute(f"FROM {file.table.relation} SELECT {select}").fetchone() or ()
+
+
+def _read_write_state(handle: FileHandle) -> tuple[int, int]:
+    status = os.fstat(handle.descriptor)
+    return status.st_mtime_ns, status.st_size
+
+
+def _mark_faulty_cells(faulty: Sequence[set[str | None]], row: Sequence[object]) -> list[object]:
+    cells = zip(row, faulty, strict=False)
+    return [*(_FaultyCell(cell) if cell in texts else cell for cell, texts in cells), row[-1]]
+
+
+def _push_down(condition: Condition, column: SnapshotColumn, notations: Notations) -> Clause | None:
+    may_be_rounded = notations.may_be_rounded
+    if not condition.tests_null:
+        return push_down(notations.expand_spellings(condition), column, may_be_rounded)
+    # Placeholders are spelled as Python spells a time, which DuckDB does not.
+    if not can_cast(condition.field, column) or any(":" in each for each in column.null_values):
+        return None
+    cast = build_cast(
+        condition.field, column, null_values=column.null_values, may_be_rounded=may_be_rounded
     )
-    return f"CAST({column.sql} AS VARCHAR)" if needs_cast else column.sql
+    # An invalid value may be an undeclared placeholder, so it is read, and fails the query.
+    return Clause(f"coalesce({build_match(condition, cast)}, true)", ())

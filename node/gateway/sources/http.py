@@ -35,7 +35,7 @@ from node.gateway.sources.coercion import build_matchers
 from node.gateway.sources.http_probe import Findings, Probe, Sample
 from node.gateway.sources.http_reader import HttpReader, ReaderSettings, RowPage
 from node.gateway.sources.http_rows import JsonRow, list_paths
-from node.gateway.sources.subject_fields import check_numeric_lookups
+from node.gateway.sources.subject_fields import IdentifierColumn, check_numeric_lookups
 from node.outbound.http import Outgoing
 
 ROW_OVERHEAD_BYTES = 4096
@@ -92,10 +92,17 @@ class HttpSource(Source):
         self.name = name
         self._columns = dict(columns or {})
         self._optional = declaration.optional
-        self.notations = notations
         sample = declaration.sample
         samples = [sample] if isinstance(sample, dict) else sample
         integer_keys = [key for each in samples for key in each if type(each[key]) is int]
+        # An API that keeps the leading zeros of its test records has dropped none from others.
+        unpadded = {
+            key: IdentifierColumn(zeros_max=0)
+            for each in samples
+            for key, value in each.items()
+            if isinstance(value, str) and value.startswith("0")
+        }
+        self.notations = replace(notations, identifier_columns=unpadded)
         self._reader = HttpReader(
             name,
             declaration,
@@ -290,7 +297,7 @@ class HttpSource(Source):
         is_released = query.has_where or query.select_all  # unlike the rows of `sample`
         if not (reads_flag and is_released) and not any(c.tests_null for c in query.conditions):
             return
-        published = query.published or self._probe.fields or columns  # an export's query has none
+        published = query.published or columns
         try:
             findings = self._probe.check(
                 published, timeout_s=min(timeout_s, PROBE_TIMEOUT_S_MAX), force=True

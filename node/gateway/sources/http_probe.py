@@ -98,11 +98,6 @@ class Probe:
         """Whether the latest probe failed."""
         return self._last is not None and isinstance(self._last.outcome, Exception)
 
-    @property
-    def fields(self) -> tuple[SourceField, ...]:
-        """The fields of the latest probe, sorted by name."""
-        return tuple(sorted(self._last.fields)) if self._last else ()
-
     def list_queries(self, fields: Sequence[SourceField]) -> list[Query]:
         """Return the query for each test record of a dataset with these fields.
 

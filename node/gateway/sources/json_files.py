@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Raw
 
 from node.gateway.sources import locale_formats
-from node.gateway.sources.file_tables import FileTable, InvalidFile, create_database
+from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile, create_database
 from node.gateway.sources.json_documents import EXPECTED, Location, find_rows, read_documents
 from node.gateway.sources.memory_tables import TextRow, encode_batches, store_table
 
@@ -49,7 +49,10 @@ def load_json(
         InvalidFile: The file is malformed, the rows are elsewhere, a row is not an object or
             repeats a key, or there are no or too many keys.
     """
-    rows = find_rows(read_documents(path), location)
+    documents = read_documents(path)
+    rows = find_rows(documents, location)
+    if documents and not rows:
+        return replace(store_table([""], [0], [], has_typed_cells=True), has_any_column=True)
 
     def encode(flattener: _Flattener) -> list[bytes]:
         return list(encode_batches(flattener.read(rows, allows_arrays=bool(location))))
@@ -70,7 +73,9 @@ def load_json(
     if not columns:
         raise InvalidFile(f"it has no rows with keys; {EXPECTED}")
     table = store_table(list(columns), columns.values(), batches, has_typed_cells=True)
-    return replace(table, text_columns=_find_text_columns(table))
+    return replace(
+        table, text_columns=_find_text_columns(table), traits=FileTraits(keys=table.names)
+    )
 
 
 class _Flattener:
@@ -98,7 +103,8 @@ class _Flattener:
                     raise InvalidFile(f"row {number} is not an object; {EXPECTED}")
                 yield self._to_cells(number, _to_object(self._flatten(row, "")))
             except UnicodeError:
-                raise InvalidFile(f"row {number} is not Unicode; save the file as UTF-8") from None
+                problem = f"row {number} is not Unicode; save the file as UTF-8"
+                raise InvalidFile(problem, InvalidFile.ENCODING) from None
             except RecursionError:
                 raise InvalidFile(f"row {number} is nested too deeply; simplify it") from None
             except KeyError:

@@ -4,11 +4,12 @@ A layout is checked whenever the file changes, because a new edition may have mo
 
 1. A skipped line is evidently not a row, or its label is declared.
 2. The table neither starts nor ends with a line that should have been skipped.
+3. No row repeats the column names.
 """
 
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import accumulate
@@ -20,6 +21,9 @@ from node.gateway.sources.file_tables import InvalidFile
 
 CHECKED_ROWS = 3
 """Number of rows at each end of a table that must not say "Total"."""
+
+TOTALS_MAX = 10_000
+"""Number of skipped totals that are kept, to be checked for identifiers."""
 
 _TOTAL_WORDS = (
     "(grand |sub[- ]?|sous-)?total(s|e|es|t| g[eé]n[eé]ral| geral)?|totaux|totaal"
@@ -109,22 +113,44 @@ class Layout:
     skipped_labels: tuple[str, ...] = ()
     totals: Literal["keep", "skip"] | None = None
 
+    def list_headings(self, above: Iterable[Record]) -> tuple[tuple[str, ...], ...] | None:
+        """Return `FileTraits.headings`, given the header lines."""
+        if self.column_names is None:
+            return None
+        lines = [
+            [" ".join(cell.split()) for cell in each.cells] for each in above if each.filled > 1
+        ]
+        return tuple(map(tuple, lines)) or None
+
     def select_rows(
-        self, above: Iterable[Record], table: Iterable[Record], below: Iterable[Record], width: int
+        self,
+        above: Iterable[Record],
+        table: Iterable[Record],
+        below: Iterable[Record],
+        names: Sequence[str],
+        totals: list[tuple[int, Mapping[str, str]]],
     ) -> Iterator[Record]:
         """Yield the rows that are not empty, and then check the lines around them.
 
         Args:
             above: The header lines. Like the footer lines `below`, they are read after `table`.
-            width: The number of columns.
+            names: Those of the columns.
+            totals: Receives `FileTable.totals`.
 
         Raises:
             InvalidFile: The file contradicts this layout.
         """
         first: list[Record] = []
         last: deque[Record] = deque(maxlen=CHECKED_ROWS)
+        width, header = len(names), list(names)
         for row in table:
+            if row.cells == header and width > 1:
+                raise InvalidFile(
+                    f"line {row.number} repeats the column names; delete it", InvalidFile.LAYOUT
+                )
             is_skipped = self.totals == "skip" and row.has_total_cell
+            if is_skipped and len(totals) < TOTALS_MAX:
+                totals.append((row.number, dict(zip(names, row.cells, strict=False))))
             if any(row.cells) and not is_skipped:
                 if len(first) < CHECKED_ROWS:
                     first.append(row)
@@ -138,7 +164,8 @@ class Layout:
                 remedy = 'set totals = "skip"' if row.has_total_cell else "increase footer_lines"
                 raise InvalidFile(
                     f'line {row.number} is labelled as a total; {remedy}, or set totals = "keep" '
-                    "if it is a row"
+                    "if it is a row",
+                    InvalidFile.LAYOUT,
                 )
 
     def _check_boundary(
@@ -146,16 +173,19 @@ class Layout:
     ) -> None:
         for record in skipped:
             if record.may_be_row(width) and not self._is_declared(record):
+                check = "check the order of the columns, and " * (setting == "header_lines")
                 raise InvalidFile(
                     f"line {record.number} may be a row, but {setting} skips it; reduce {setting}, "
-                    "or add the line's first cells to skipped_labels"
+                    f"or {check}add the line's first cells to skipped_labels",
+                    InvalidFile.LAYOUT,
                 )
         if not rows or width == 1:
             return
         adjacent = rows[0]
         if adjacent.is_note or (skipped and self._is_declared(adjacent)):
             raise InvalidFile(
-                f"line {adjacent.number} does not look like a row; increase {setting}"
+                f"line {adjacent.number} does not look like a row; increase {setting}",
+                InvalidFile.LAYOUT,
             )
 
     def _is_declared(self, record: Record) -> bool:

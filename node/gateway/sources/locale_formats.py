@@ -57,6 +57,9 @@ DATES: tuple[Notation, ...] = ("year-first", "day-first", "month-first")
 GROUPED = rf"[+-]?{_LEAD}\.[0-9]{{3}}"
 """A pattern for the plain numbers whose point may also separate thousands."""
 
+FLOAT_SUFFIX = "[.,]0+"
+"""A pattern for what programs append to a whole number that they have read as a float."""
+
 _GROUPED = re.compile(GROUPED)
 _LOCAL_NUMBER = re.compile(rf"[,{_BLANKS}]|\..*\.")
 
@@ -79,6 +82,12 @@ def check_unambiguous(field: SourceField, cell: str) -> None:
         remedy = 'which part comes first? Set dates = "day-first", "month-first" or "year-first"'
     if is_local and any(_COMPILED[notation].fullmatch(cell) for notation in notations):
         raise AmbiguousNotation(f"{remedy} in the source's configuration")
+
+
+def describe_spoiled_codes(width: int) -> str:
+    """Return a pattern for what spreadsheets make of codes with at least this many digits."""
+    too_short = f"|[0-9]{{1,{width - 1}}}" if width > 1 else ""
+    return f'\'[0-9]+|="[0-9]+"|[0-9]+{FLOAT_SUFFIX}{too_short}'
 
 
 def expand_iso_8601(cell: str) -> str:

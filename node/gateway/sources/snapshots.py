@@ -16,6 +16,8 @@ class SnapshotColumn:
         notation: For a `VARCHAR` column, the argument that a lookup passes to `to_value`.
         null_values: The strings that stand for null.
         spelling: See `Notations`.
+        zeros_max: See `NumberFormat`.
+        code_width: The field's entry in `Notations.code_widths`, or 0.
     """
 
     sql: str = ""
@@ -23,6 +25,8 @@ class SnapshotColumn:
     notation: Notation | None = None
     null_values: frozenset[str] = frozenset()
     spelling: str = ""
+    zeros_max: int | None = None
+    code_width: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,14 +5,14 @@ The package `workbooks` reads and checks the sheet. Each cell becomes the string
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import date, timedelta
 from hashlib import sha256
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from node.gateway.sources.file_tables import FileTable, InvalidFile
+from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile
 from node.gateway.sources.layouts import Layout, Record
 from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
 from node.gateway.sources.workbooks.archives import Archive
@@ -36,19 +36,31 @@ def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
             table is not a plain grid of values.
     """
     sheet = read_sheet(path, name)
-    names, rows = _find_table(sheet, layout)
+    totals: list[tuple[int, Mapping[str, str]]] = []
+    names, rows = _find_table(sheet, layout, totals)
     has_header = layout.column_names is None
     grid = Grid(sheet, layout.header_lines if has_header else None, rows)
-    grid.check()
+    try:
+        grid.check()
+    except InvalidFile as error:
+        raise InvalidFile(str(error), InvalidFile.GRID) from None
     columns = grid.columns if has_header else range(len(names))
     if len(columns) > TABLE_COLUMNS_MAX:
         raise InvalidFile(f"the table has more than {TABLE_COLUMNS_MAX} columns; delete some")
     batches = encode_batches(_to_row(row, sheet.rows[row]) for row in rows)
     table = store_table([names[each] for each in columns], columns, batches, has_typed_cells=True)
-    return replace(table, faults=dict(enumerate(map(grid.find_faults, columns))))
+    traits = FileTraits(
+        headings=layout.list_headings(_to_records(sheet, range(layout.header_lines))),
+        other_sheets=None if name is None else sheet.other_names,
+    )
+    return replace(
+        table, faults=dict(enumerate(map(grid.find_faults, columns))), traits=traits, totals=totals
+    )
 
 
-def _find_table(sheet: Sheet, layout: Layout) -> tuple[Sequence[str], list[int]]:
+def _find_table(
+    sheet: Sheet, layout: Layout, skipped: list[tuple[int, Mapping[str, str]]]
+) -> tuple[Sequence[str], list[int]]:
     """Return a name for each column of the sheet, and the indexes of the rows to serve."""
     first, end = layout.header_lines, len(sheet.rows) - layout.footer_lines
     names = layout.column_names
@@ -58,22 +70,26 @@ def _find_table(sheet: Sheet, layout: Layout) -> tuple[Sequence[str], list[int]]
     if not any(names) or first > end:
         raise InvalidFile(
             f"row {layout.header_lines + 1} has no column names; check header_lines and "
-            "footer_lines"
+            "footer_lines",
+            InvalidFile.LAYOUT,
         )
     if sheet.rows and len(names) != sheet.width:
-        raise InvalidFile(f"it has {sheet.width} columns, but column_names has {len(names)}")
+        problem = f"it has {sheet.width} columns, but column_names has {len(names)}"
+        raise InvalidFile(problem, InvalidFile.LAYOUT)
     formula_totals = sheet.totals if layout.totals != "keep" else {}
     if layout.totals is None and (totals := [row for row in formula_totals if first <= row < end]):
         cell = name_cell(min(totals), sheet.totals[min(totals)])
         raise InvalidFile(
             f'cell {cell} is a total of other rows; skip it with footer_lines or totals = "skip", '
-            'or set totals = "keep"'
+            'or set totals = "keep"',
+            InvalidFile.LAYOUT,
         )
     rows = layout.select_rows(
         _to_records(sheet, range(layout.header_lines)),
         _to_records(sheet, (row for row in range(first, end) if row not in formula_totals)),
         _to_records(sheet, (row for row in range(end, len(sheet.rows)) if row not in sheet.totals)),
-        len(names),
+        names,
+        skipped,
     )
     return names, [row.number - 1 for row in rows]
 
@@ -130,7 +146,10 @@ def _read(content: bytes, is_wanted: Callable[[int, str], bool]) -> dict[str, Sh
     for name, sheet in sheets.items():
         if sheet is not None:
             sheet.pad()
+            sheet.other_names = tuple(other for other in sheets if other != name)
             _SHEETS[digest, name] = sheet
+            if len(sheets) == 1:
+                _SHEETS[digest, None] = sheet
     return sheets
 
 
@@ -160,7 +179,10 @@ def _choose_sheet(names: Sequence[str], sheet: str | None) -> str:
     if sheet is None or sheet not in names:
         choices = " or ".join(f'"{name}"' for name in names)
         problem = "it has several sheets" if sheet is None else f"it has no sheet {sheet}"
-        raise InvalidFile(f"{problem}; set sheet = {choices}")
+        raise InvalidFile(
+            f"{problem}; set sheet = {choices}, and list the others in other_sheets",
+            InvalidFile.SHEETS,
+        )
     return sheet
 
 

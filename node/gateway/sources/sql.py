@@ -31,8 +31,16 @@ import sqlalchemy
 from cachetools import LRUCache
 from sqlalchemy import exc
 
+from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, SourceField
-from node.gateway.sources import indexes, sql_columns, sql_emptiness, sql_errors, sql_statements
+from node.gateway.sources import (
+    indexes,
+    number_columns,
+    sql_columns,
+    sql_emptiness,
+    sql_errors,
+    sql_statements,
+)
 from node.gateway.sources.base import (
     DATABASE_CONCURRENCY,
     NO_NOTATIONS,
@@ -58,15 +66,16 @@ from node.gateway.sources.drivers.oracle import OracleDriver
 from node.gateway.sources.drivers.pool import ConnectionFailed
 from node.gateway.sources.drivers.sql_server import SqlServerDriver
 from node.gateway.sources.drivers.sqlite import SqliteDriver
-from node.gateway.sources.snapshots import CsvSnapshot, SnapshotColumn
+from node.gateway.sources.snapshots import CsvSnapshot
 from node.gateway.sources.sql_columns import Table
 from node.gateway.sources.sql_emptiness import SubjectColumn
 from node.gateway.sources.sql_statements import Predicate
 from node.gateway.sources.subject_fields import (
     UNSUITABLE_TYPE,
+    IdentifierColumn,
     check_numeric_lookups,
-    expand_spellings,
 )
+from node.gateway.sources.table_scans import ScanMemory
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -154,7 +163,10 @@ class SqlSource(Source):
         self._columns = dict(columns or {})
         self._schema_changes = 0
         self.notations = notations
-        self._cache_lock = threading.Lock()
+        settings = table, schema, sorted(self._columns.items()), notations.spelling
+        self._scan_memory = ScanMemory(name, repr(settings))
+        self._scanned: dict[str, SourceField] = {}
+        self._recall_lock, self._cache_lock = threading.Lock(), threading.Lock()
         self._table: Table | None = None
         self._reflection_failure: SourceUnavailable | None = None
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
@@ -167,6 +179,10 @@ class SqlSource(Source):
             return sql_columns.is_numeric(self._dialect, self._find_column(table, field))
 
         check_numeric_lookups(query, is_numeric)
+        for field in query.published:
+            if field.is_subject and self._scanned.get(field.name) != field:
+                self._recall_scan(field, timeout_s)
+        number_columns.check_columns(self.name, query, self.notations)
         if "uuid" in table.kinds.values():
             for condition in query.conditions:
                 self._check_uuids(table, condition, self._find_column(table, condition.field).name)
@@ -193,7 +209,8 @@ class SqlSource(Source):
             is_exact = False  # the database also counts the placeholders that match
         limit = min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
 
-        subjects = self._list_subjects(table, (*query.published, *required))
+        named = [each.field for each in naming_conditions(query)]
+        subjects = self._list_subjects(table, named or (*query.published, *required))
         read = partial(self._read, table, predicates, limit)
         with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
             yield from convert_and_filter(
@@ -202,6 +219,7 @@ class SqlSource(Source):
                 query=query,
                 deadline_s=deadline_s,
                 notations=self.notations,
+                collated=self._list_collated(table, by_field, predicates, query),
                 key=lambda row: _describe_by_key(
                     row, names, primary_key, read, deadline_s=deadline_s
                 ),
@@ -224,13 +242,7 @@ class SqlSource(Source):
             if copy_type := sql_columns.get_copy_type(
                 field, table.by_name[name], table.kinds[name]
             ):
-                notation = self.notations.for_field(field)
-                columns[field.name] = SnapshotColumn(
-                    type=copy_type,
-                    notation=notation,
-                    null_values=self.notations.get_null_values(field),
-                    spelling=self.notations.spelling,
-                )
+                columns[field.name] = self.notations.describe_column(field, copy_type)
         if len(columns) < len(required):
             yield None
             return
@@ -300,6 +312,22 @@ class SqlSource(Source):
             corrected = sql_columns.correct_values(rows, self._dialect, [kind])
             yield ColumnScan(skipped, (row[0] for row in corrected))
 
+    def scan_identifiers(self, field: SourceField) -> IdentifierColumn:
+        """See `Source.scan_identifiers`. Later lookups use the result."""
+        column = number_columns.scan_identifiers(
+            lambda shapes, limit: self.scan_column(field, shapes, limit=limit),
+            field,
+            self.notations,
+        )
+        if not column.filled and (earlier := self._scan_memory.recall(self.scan_store, field)):
+            # The table is probably being reloaded, so the same cells are about to return.
+            column = IdentifierColumn(
+                zeros_max=earlier.zeros_max, case=earlier.case, cells_by_key=earlier.cells_by_key
+            )
+        self._scan_memory.save(self.scan_store, field, column)
+        self._use_scan(field, column, is_new=True)
+        return column
+
     def is_refusing_connections(self) -> bool:
         """See `Source.is_refusing_connections`."""
         return self._driver.pool.failure is not None
@@ -328,6 +356,30 @@ class SqlSource(Source):
     def close(self) -> None:
         """Close all connections."""
         self._driver.close()
+
+    def _recall_scan(self, field: SourceField, timeout_s: float) -> None:
+        """Use a field's latest scan. Without one, short resident numbers could not be read."""
+        if not self._recall_lock.acquire(timeout=timeout_s):
+            detail = "the provider's node is scanning the source's identifiers"
+            raise SourceNotReached(f"{self.name}: {detail}", public_detail=detail)
+        try:
+            if self._scanned.get(field.name) == field:
+                return
+            column = self._scan_memory.recall(self.scan_store, field)
+            if column is None and field.patterns:
+                with suppress(SourceDataError):  # It fails the requests that read this field.
+                    column = self.scan_identifiers(field)
+            self._use_scan(field, column or IdentifierColumn(zeros_max=0), is_new=False)
+        finally:
+            self._recall_lock.release()
+
+    def _use_scan(self, field: SourceField, column: IdentifierColumn, *, is_new: bool) -> None:
+        with self._cache_lock:
+            if not is_new and self._scanned.get(field.name) == field:
+                return  # A scan has ended meanwhile.
+            columns = {**self.notations.identifier_columns, field.name: column}
+            self.notations = replace(self.notations, identifier_columns=columns)
+            self._scanned[field.name] = field
 
     def _fetch_value(self, select: sqlalchemy.Select[Any]) -> Any:
         """Return the first value of a statement without parameters, or None if it has no row."""
@@ -383,6 +435,28 @@ class SqlSource(Source):
                 condition, self.notations.spelling, is_uppercase=self._driver.has_uppercase_uuids
             )
 
+    def _list_collated(
+        self,
+        table: Table,
+        by_field: Mapping[str, str],
+        predicates: Sequence[Predicate],
+        query: Query,
+    ) -> list[SourceField]:
+        """Return the local numbers that the database compares by their column's collation alone.
+
+        SQLite also returns cells of the wrong type, and ignores only case and trailing spaces.
+        """
+        named = [each.field for each in query.conditions if each.field.subject_kind == "local"]
+        if not named or self._dialect == "sqlite":
+            return []
+        columns = [each.column for each in predicates if each.operator in ("in", "lower in")]
+        return [
+            field
+            for field in named
+            if named.count(field) == columns.count(by_field[field.name])
+            and table.kinds[by_field[field.name]] in sql_columns.STRING_KINDS
+        ]
+
     def _list_subjects(self, table: Table, fields: Iterable[SourceField]) -> _Subjects:
         if self.may_be_empty:
             return None
@@ -414,7 +488,7 @@ class SqlSource(Source):
                     is_computed=table.is_computed,
                 )
             else:
-                stored = expand_spellings(condition, self.notations.spelling)
+                stored = self.notations.expand_spellings(condition)
                 predicate = sql_statements.push_down(
                     self._dialect, stored, column, kind, charset, is_computed=table.is_computed
                 )

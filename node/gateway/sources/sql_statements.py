@@ -410,6 +410,8 @@ def build_shape_test(dialect: str, column: Any, kind: ColumnKind, shapes: Sequen
     if not shapes or dialect not in _SUPPORTED_DIALECTS:
         return None
     if dialect == "sqlite":
+        if not all(re.fullmatch(r"(\[[^]]+\])+", shape) for shape in shapes):
+            return None  # Only a sequence of classes is also a glob.
         return sqlalchemy.and_(
             func.typeof(column).bool_op("IN")(sqlalchemy.literal_column("('text', 'integer')")),
             func.instr(column, func.char(0)) == 0,  # GLOB stops at a NUL

@@ -3,19 +3,24 @@
 1. A subject field is text. A stored whole number is read as its digits.
 2. A resident number is read in its official spelling (`common.identifiers`). A cell that is none
    stays as stored. It causes no error, because that would reveal a row that a filter hides.
-3. A local number is read and compared as stored.
+3. A local number is read and compared as stored, but without the blanks around it.
 4. A numeric column cannot tell 007 from 7. So a lookup of 007 is refused, unless it is a resident
    number whose zeros rule 2 restores.
+5. A lookup also searches for the known cells that resemble its number (`IdentifierColumn`).
 """
 
 import re
 from collections.abc import Callable, Iterable
 from decimal import Decimal
+from typing import Literal
+
+import msgspec
 
 from common.identifiers import NumberFormat
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources.coercion import NUMBER_PATTERN
+from node.gateway.sources.similar_cells import list_identifier_keys
 
 EXACT_FLOAT_MAX = 2**53 - 1
 """The largest 64-bit float that stands for only one whole number."""
@@ -28,6 +33,41 @@ _INTEGER = re.compile("0|-?[1-9][0-9]{0,64}")  # MariaDB truncates a longer oper
 
 class ZeroFilled(str):
     """An integer that MariaDB has padded to its column's width, which may exceed the number's."""
+
+
+class IdentifierColumn(msgspec.Struct, frozen=True, kw_only=True):
+    """What the scan of a subject field has found (`number_columns`). Its cells are personal data.
+
+    Attributes:
+        filled: The number of cells that are not empty. `malformed` and `unpadded` are among them.
+        unpadded: Resident numbers that lookups find although they lack leading zeros.
+        zeros_max: See `NumberFormat`.
+        case: That of the letters in local numbers, if they have only one.
+        malformed_cells: The distinct ones.
+        cells_by_key: The cells that the usual spellings miss, by their keys (`similar_cells`).
+        is_truncated: Whether there are too many malformed cells to remember them all.
+    """
+
+    filled: int = 0
+    malformed: int = 0
+    unpadded: int = 0
+    zeros_max: int | None = None
+    case: Literal["upper", "lower"] | None = None
+    malformed_cells: tuple[str, ...] = ()
+    cells_by_key: dict[str, list[str]] = {}
+    is_truncated: bool = False
+
+    def list_similar_cells(self, condition: Condition) -> list[str]:
+        """Return the cells that may stand for the identifiers of a lookup, under rule 5."""
+        cells: list[str] = []
+        for identifier in condition.operands:
+            if self.case and (other := getattr(identifier, self.case)()) != identifier:
+                cells.append(other)
+            for key in (
+                list_identifier_keys(condition.field, identifier) if self.cells_by_key else ()
+            ):
+                cells += self.cells_by_key.get(key, ())
+        return cells
 
 
 def read_whole_number(raw: object) -> object:
@@ -58,13 +98,11 @@ def read_stored_text(number_format: NumberFormat, raw: object) -> str:
     return raw.decode(errors="backslashreplace")
 
 
-def expand_spellings(condition: Condition, spelling: str) -> Condition:
-    """Convert a lookup of resident numbers to one of their stored spellings. Keep any other."""
-    if not condition.field.patterns:
-        return condition
-    number_format = NumberFormat(condition.field.patterns, spelling)
-    stored = [text for each in condition.operands for text in number_format.list_spellings(each)]
-    return Condition(condition.field, "in", tuple(stored))
+def list_spellings(field: SourceField, identifier: str, spelling: str = "") -> list[str]:
+    """Return the usual ways to store an identifier."""
+    if not field.patterns:
+        return [identifier]
+    return NumberFormat(field.patterns, spelling).list_spellings(identifier)
 
 
 def select_integers(identifiers: Iterable[str]) -> list[int]:
@@ -74,8 +112,7 @@ def select_integers(identifiers: Iterable[str]) -> list[int]:
 
 def to_integer(field: SourceField, identifier: str) -> int | None:
     """Return the number that is read as this identifier, or None if there is none."""
-    stored = expand_spellings(Condition(field, "=", identifier), spelling="")
-    return next(iter(select_integers([identifier, *stored.operands])), None)
+    return next(iter(select_integers([identifier, *list_spellings(field, identifier)])), None)
 
 
 def check_numeric_lookups(query: Query, is_numeric: Callable[[SourceField], bool]) -> None:

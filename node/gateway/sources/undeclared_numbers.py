@@ -1,14 +1,16 @@
 """Finds columns that would release resident numbers without an entry in those persons' logs.
 
 1. A column is a *list* if most of its filled cells contain resident numbers, and it has several in
-   a cell or other text beside them. No declaration makes it publishable.
-2. Otherwise it is a *lookalike* if most of its filled cells are resident numbers. Only the steward
-   can say whether it holds another number.
+   a cell or varying text beside them. No declaration makes it publishable.
+2. Otherwise it is a *lookalike* if most of its filled cells are resident numbers, perhaps with a
+   fixed label such as `Invoice`. Only the steward can say whether it holds another number.
 3. The first `SAMPLE_ROWS` filled cells stand for a column. An API cannot be scanned, so its test
    records do.
+4. Text that has only the number of its row's own resident, such as a case reference, is neither.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -19,8 +21,9 @@ from contracts.catalogue import Dataset, Description, QueryRefused, SourceField
 from node.gateway.sources.base import SAMPLE_ROWS, Source, SourceDataError
 from node.gateway.sources.embedded_numbers import find_numbers
 from node.gateway.sources.http import HttpSource
+from node.gateway.sources.nested_values import is_nested
+from node.gateway.sources.number_columns import iter_texts
 from node.gateway.sources.samples import read_sample
-from node.gateway.sources.subject_fields import read_stored_text
 
 Content = Literal["list", "lookalike", "other", "unknown"]
 """What a column holds. It is `unknown` if no filled cell could be read."""
@@ -36,6 +39,9 @@ MISTYPED_SHARE_MAX = 0.01
 
 PADDED_SHARE_MAX = 0.75
 """Share of a list's cells whose numbers may all lack a zero. Beyond it, they are shorter codes."""
+
+LABELS_MAX = 3
+"""The most different texts beside single numbers that are taken for labels, not for names."""
 
 _NOBODY = frozenset(["", "null", "none", "n/a"])
 _PADDING = f"{BLANKS}[]{{}}()\"',;-0"
@@ -74,7 +80,8 @@ def classify_columns(
     number_format = NumberFormat(patterns, source.notations.spelling)
 
     def classify(field: SourceField, cells: Iterable[object]) -> None:
-        texts = _iter_filled(number_format, source.notations.get_null_values(field), cells)
+        filled = iter_texts(field._replace(patterns=patterns), source.notations, cells)
+        texts = (text for text in filled if text.strip(_PADDING).lower() not in _NOBODY)
         contents[field.name] = _classify(number_format, list(islice(texts, SAMPLE_ROWS)))
 
     if isinstance(source, HttpSource):
@@ -82,12 +89,36 @@ def classify_columns(
             rows = read_sample(source, fields, published)
             for index, field in enumerate(fields):
                 classify(field, (row[index] for row in rows))
-        return contents
+    else:
+        for field in fields:
+            as_stored = SourceField(field.name, "text", "resident", patterns)
+            with suppress(SourceDataError), source.scan_column(as_stored, limit=CELLS_MAX) as scan:
+                classify(field, scan.cells)
     for field in fields:
-        as_stored = SourceField(field.name, "text", "resident", patterns)
-        with suppress(SourceDataError), source.scan_column(as_stored, limit=CELLS_MAX) as scan:
-            classify(field, scan.cells)
+        if contents[field.name] in ("list", "lookalike") and not field.is_subject:
+            with suppress(SourceDataError, QueryRefused):
+                if _mentions_only_subjects(source, field, published, number_format):
+                    contents[field.name] = "other"
     return contents
+
+
+def _mentions_only_subjects(
+    source: Source,
+    field: SourceField,
+    published: Sequence[SourceField],
+    number_format: NumberFormat,
+) -> bool:
+    """Return whether rule 4 applies to a field."""
+    residents = [each for each in published if each.patterns and each.name != field.name][:1]
+    has_numbers = False
+    for cell, *subjects in read_sample(source, [field, *residents], published) if residents else ():
+        numbers = find_numbers(number_format, str(cell))
+        if is_number(number_format, str(cell)) or {*map(number_format.parse, numbers)} - {
+            *subjects
+        }:
+            return False
+        has_numbers = has_numbers or bool(numbers)
+    return has_numbers
 
 
 def is_number(number_format: NumberFormat, text: str) -> bool:
@@ -97,16 +128,6 @@ def is_number(number_format: NumberFormat, text: str) -> bool:
     """
     parse = partial(number_format.parse, pad=False)
     return bool(parse(text) or parse(f"0{text}"))
-
-
-def _iter_filled(
-    number_format: NumberFormat, null_values: frozenset[str], cells: Iterable[object]
-) -> Iterator[str]:
-    for raw in cells:
-        if raw is not None and str(raw).strip() not in null_values:
-            text = read_stored_text(number_format, raw)
-            if text.strip(_PADDING).lower() not in _NOBODY:
-                yield text
 
 
 def _classify(number_format: NumberFormat, texts: Sequence[str]) -> Content:
@@ -121,4 +142,8 @@ def _classify(number_format: NumberFormat, texts: Sequence[str]) -> Content:
     if is_lookalike:
         return "list" if several > MISTYPED_SHARE_MAX * len(texts) else "lookalike"
     is_list = 2 * len(lists) > len(texts) and padded <= PADDED_SHARE_MAX * len(lists)
-    return "list" if is_list else "other"
+    if not is_list:
+        return "other"
+    labels = {re.sub(r"\d+", "", text) for text in texts}
+    is_labelled = len(labels) <= len(texts) / 2 and len(labels) <= LABELS_MAX and not several
+    return "lookalike" if is_labelled and not any(map(is_nested, texts)) else "list"

@@ -117,22 +117,25 @@ async def _examine_source(
 ) -> SourceCheck:
     sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
-    if source is None:
-        if description.subject_field and description.service is None:
-            return SourceCheck(warnings=[_NO_SOURCE])
-        return SourceCheck(suggestions=[_NO_SOURCE])
     if description.service is not None:
+        if source is None:
+            return SourceCheck(suggestions=[_NO_SOURCE])
         return SourceCheck(warnings=await _service_warnings(department, name, description.service))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
     patterns = get_patterns(department.node.view())
-    check = await sources.run_in_thread(
-        examine_source, source, name, description, current, patterns, unanswered
-    )
+    if source is not None:
+        check = await sources.run_in_thread(
+            examine_source, source, name, description, current, patterns, unanswered
+        )
+    elif description.subject_field:
+        check = SourceCheck(warnings=[_NO_SOURCE])
+    else:
+        check = SourceCheck(suggestions=[_NO_SOURCE])
     # Only this node would know that it must withhold an unchecked field.
     has_siblings = len(list_serving_nodes(department.node.view(), department.name)) > 1
     added = list_added_candidates(description, current) - dict(description.subject_kinds).keys()
     names = added.intersection(unanswered).difference(check.checked)
-    if names and patterns and has_siblings and not check.is_complete:
+    if names and patterns and has_siblings and not check.refusals:
         return check._replace(refusals=[*check.refusals, describe_unchecked(sorted(names))])
     return check
 

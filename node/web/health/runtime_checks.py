@@ -575,8 +575,9 @@ class Health:
 
     def _report_alarms(self, code: str, *, name: str, state: State) -> list[HealthCheck]:
         return [
-            HealthCheck(name, state, " ".join(details), ALARMS[code].remedy, department=department)
+            HealthCheck(name, state, detail, ALARMS[code].remedy, department=department)
             for department, details in self._node.alarms.group_by_department(code).items()
+            for detail in details
         ]
 
     # Readiness.

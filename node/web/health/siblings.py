@@ -284,9 +284,8 @@ class SiblingComparison:
                 ):
                     stale.setdefault(dataset, {})[node_id] = staleness
         for dataset in self._stale.keys() - stale.keys():
-            source = self._sources.for_dataset(dataset)
-            if source is not None and source.local_file and source.local_file.table is None:
-                source.close()  # or it could serve the stale edition while it loads the new one
+            if source := self._sources.for_dataset(dataset):
+                source.drop_edition()  # or it could serve the stale one while it loads the new one
         self._stale = stale
         self._compared = {dataset for dataset, own in self._own.items() if own.checked_ms}
 

@@ -257,7 +257,7 @@ def test_failure_after_reaching_the_source_has_voided_receipt(
                 )
                 assert (await refusal_of(pair)).code == code
         with closing(sqlite3.connect(tmp_path / "registry" / "residents.db")) as db, db:
-            db.execute("UPDATE residents SET registered = 'maybe' WHERE id_number = 'ROW-001999'")
+            db.execute("UPDATE residents SET registered = 'maybe' WHERE id_number = 'SYN-001999'")
         assert (await refusal_of(pair)).code == "source-invalid-data"
         assert len(await wait_for_voids(pair, 5)) == len(pair.receipts()) == 5
         assert {void.delivered_bytes for void in pair.voids()} == {0}

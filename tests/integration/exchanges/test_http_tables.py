@@ -162,7 +162,7 @@ async def has_alarm(city: Departments, monitor: source_monitor.SourceMonitor) ->
 def test_recipe_serves_lists_and_leaves_out_protected_persons(run_with: Runner) -> None:
     async def scenario(city: Departments) -> None:
         [warning] = await city.publish(PERSONS)
-        assert warning.startswith("nationalities: ") and "no entry" in warning
+        assert warning.startswith("nationalities: ") and "nested_fields" in warning
         find = partial(city.where, await city.grant(PERSONS, row_filter=UNPROTECTED))
         both = {"in": [register.MOTHER, register.PROTECTED]}
         assert await find("name", bsn=both) == ["Ada Example"]

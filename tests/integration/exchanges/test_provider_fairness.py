@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from support import event_loop
+from support.identifiers import RESIDENT_NUMBER
 from support.node_pair import PURPOSE, Pair, run
 from support.ports import free_ports
 from support.residents import insert_residents
@@ -89,7 +90,9 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
 
     port = free_ports(4)[0]
     settings = (Setting("release-window-ms", LONG_WINDOW_MS),)
-    _create_consortium(tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings)
+    _create_consortium(
+        tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings, resident_number=RESIDENT_NUMBER
+    )
     insert_residents(tmp_path, rows=1_500, name_bytes=4_000)
     set_limits(tmp_path, exchanges_in_flight_max=SLOTS, source_timeout_ms=60_000)
     event_loop.run(play())

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 import pytest
 import tomlkit
@@ -26,6 +26,7 @@ from support.table_sharing import Departments, describe
 
 from contracts.catalogue import SourceField
 from ledger.genesis import ResidentNumber
+from node.gateway.sources.file_tables import FileKind
 
 pytestmark = pytest.mark.slow
 
@@ -122,7 +123,9 @@ class Register:
         is_float = storage.write is float or (storage.is_numeric and is_workbook)
         if is_float and (self.country == CHINA or self.kind == "csv"):
             return True  # 18 digits are rounded, and a CSV file has text such as 99990027.0
-        return storage.name == "indented" or (storage.name, self.kind) == ("untidy", "http")
+        if storage.name == "indented":
+            return self.kind not in get_args(FileKind)  # A file's text is read without blanks.
+        return (storage.name, self.kind) == ("untidy", "http")
 
     def store(self, store: TableStore) -> dict[str, Any]:
         storage, (ada, *_) = self.storage, self.country.numbers

@@ -30,8 +30,8 @@ TERMS = (
     "--sharing=conditional",
     "--subject-kind=person=resident",
 )
-ANSWERS = "\n\n\n\n\ninternal\ny\nconditional\ny\n"
-"""Accepts the name, fields, types, title and description, answers three questions, and confirms."""
+ANSWERS = "\n\n\n\n\n\ninternal\ny\nconditional\ny\n"
+"""Accepts six defaults, from the name to the description, answers three questions and confirms."""
 
 TABLES = (
     'CREATE TABLE residents (person varchar(9), "Date of birth" date)',

@@ -22,6 +22,7 @@ from support.html_forms import read_form
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, run
 from support.pair_servers import serve_node
 from support.runbook_commands import page_line
+from support.stored_tables import save
 from support.subject_portal import Browsers, enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index
 
@@ -70,7 +71,7 @@ class Registry:
         text = (
             f"id_number,传真,区域\n{ADA},x1,Hill\n" if has_fax else f"id_number,区域\n{ADA},Hill\n"
         )
-        file.write_text(text, encoding="utf-8")
+        save(file, text)
         return file
 
     async def run(self, *words: object, status: int = 0) -> Result:
@@ -161,7 +162,7 @@ def test_adding_the_file_again_removes_the_field_but_not_its_history(
         assert old.hex()[:16] in await registry.add(file, *SUBJECT, status=3)
         assert "--delimiter" in await registry.add(file, "--delimiter=;", status=3)
         await registry.revoke(old)
-        file.write_text(f"id_number,telefax,区域\n{ADA},x1,Hill\n", encoding="utf-8")
+        save(file, f"id_number,telefax,区域\n{ADA},x1,Hill\n")
         assert "may have been renamed" in await registry.add(file, *SUBJECT, status=3)
         registry.write_permits(has_fax=False)
         assert f"传真 ({FAX})" in await registry.add(file, *SUBJECT)

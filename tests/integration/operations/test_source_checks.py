@@ -8,11 +8,15 @@ from typing import Any
 
 import httpx2
 import pytest
+import tomlkit
 from click.testing import CliRunner, Result
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.stored_tables import save
 
 from cli.main import main
+from node.admin.doctor.sources import check_all_sources
+from node.config import load_config
 
 pytestmark = pytest.mark.slow
 
@@ -21,8 +25,8 @@ SCRIPTS = {
     "forced": None,
     "late": None,
     "no-table": "CREATE TABLE others (code text)",
-    "unreadable": "CREATE TABLE people (code); INSERT INTO people VALUES (x'00')",
-    "patients": "CREATE TABLE people (code integer); INSERT INTO people VALUES (1001)",
+    "unreadable": "CREATE TABLE people (code); INSERT INTO people VALUES (x'00'), (x'01')",
+    "patients": "CREATE TABLE people (code integer); INSERT INTO people VALUES (1001), (1002)",
     "couples": "CREATE TABLE people (code, spouse); INSERT INTO people VALUES ('SYN-1', 'SYN-2')",
     "vanishing": "CREATE TABLE people (code text); INSERT INTO people VALUES ('SYN-1')",
 }
@@ -50,9 +54,9 @@ class Registry:
     def add(self, name: str, table: str, *options: str, answers: str = "") -> Result:
         """Run `dataset add` on a CSV file. `answers` follow those about settings and fields."""
         file = self.node.folder / f"{name}.csv"
-        file.write_text(table)
+        save(file, table)
         terms = ["--title=Title", "--description=", "--classification=personal", "--sharing=closed"]
-        return self.run_on_node("add", str(file), *terms, *options, answers=f"\ny\n\n\n{answers}")
+        return self.run_on_node("add", str(file), *terms, *options, answers=f"\n\ny\n\n\n{answers}")
 
     def run_on_node(self, *arguments: str, answers: str = "") -> Result:
         login = {"CONCORDAT_URL": self.node.url, "CONCORDAT_TOKEN": self.node.tokens["steward"]}
@@ -234,3 +238,38 @@ def test_missing_source_stops_the_command_only_if_there_are_identifiers(registry
 
 def test_external_delivery_needs_no_source(registry: Registry) -> None:
     assert registry.post(offer("external", delivery="external")).json()["warnings"] == []
+
+
+def test_malformed_local_number_stops_publication(registry: Registry) -> None:
+    table = "code,note\nP-1,a\nP-2,b\n'P-3,c\n"
+    result = registry.add(
+        "marks", table, "--subject-field=code", "--subject-kind=local", answers="n\n"
+    )
+    assert result.exit_code != 0
+    assert '''code: 1 malformed, such as "'P-3"''' in result.output
+
+
+def test_layout_of_a_source_without_it_is_recorded_on_the_advice_of_doctor(
+    registry: Registry,
+) -> None:
+    table = "code,district\nSYN-1,01\nSYN-2,12\n"
+    added = registry.add(
+        "districts", table, "--subject-field=code", "--subject-kind=resident", answers="y\n"
+    )
+    assert added.exit_code == 0, added.output
+    file = registry.node.folder / "node.toml"
+    document: Any = tomlkit.parse(file.read_text())
+    recorded = document["sources"]["districts"].unwrap()
+    assert (recorded["code_widths"], recorded["final_line_break"]) == ({"district": 2}, True)
+    del document["sources"]["districts"]["code_widths"]
+    file.write_text(tomlkit.dumps(document))
+
+    def list_advice() -> list[str]:
+        checks = check_all_sources(load_config(file), [])
+        return [each.remedy for each in checks if "districts" in each.text and each.remedy]
+
+    [advice] = list_advice()
+    assert "`concordat dataset record-layout districts`" in advice
+    assert registry.run_on_node("record-layout", "districts").exit_code == 0
+    assert load_config(file).sources["districts"] == recorded
+    assert list_advice() == []

@@ -205,7 +205,7 @@ def test_sources_are_reloaded_at_runtime_and_failures_reported(
         ]
         proposed["fields"][0]["type"] = "date"
         decided = {"classification": "public", "sharing": "open"}
-        node.client("steward").post("/v1/datasets", proposed | decided)
+        node.client("steward").post("/v1/datasets?skip_source_check=true", proposed | decided)
         wait_for(lambda: "rooms is published as date" in shown("alarms"), "the misfit")
         assert "rents cannot serve the field rooms" in source_errors(node)
         (node.folder / "tokens.json").chmod(0o644)

@@ -217,7 +217,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
     late = run(*dated, "--footer-lines=0", "--type=column_3=integer", "--classification=internal")
     assert late.exit_code == 3 and "line 1102 of the file" in late.output
     answers = (
-        "\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nn\nconditional\n"
+        "\n\nmonth-first\n2\nn\ndates\nday-first\ny\n\n\n\n\npersonal\ncolumn_1\nn\nconditional\n"
     )
     assert run(*add, answers=f"{answers}n\n").exit_code == 3
     with monkeypatch.context() as patch:  # the reload succeeds, and then the user interrupts

@@ -61,6 +61,7 @@ ARGUMENTS = {
     "dataset add-service": "NODE/../rooms.yaml --yes",
     "dataset propose": "NODE/trees.csv",
     "dataset list-malformed": "trees kind",
+    "dataset record-layout": "trees",
     "consortium sign": "genesis.json --keys=NODE/keys --department=housing",
 }
 """The arguments that commands require. Relative paths are files that only root can read."""

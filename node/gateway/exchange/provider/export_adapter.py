@@ -4,10 +4,12 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 
 from contracts.catalogue import Condition, FileFormat, Query, QueryRefused, SourceField
 from contracts.exchanges import FILE_MEDIA_TYPES
 from node.gateway.exchange.provider.adapter import Adapter, describe_node_timeout
+from node.gateway.exchange.provider.column_guard import ColumnGuard
 from node.gateway.exchange.spool import FileWriter, SpooledResult
 from node.gateway.sources.base import Source, SourceDataError, SourceUnavailable
 from node.gateway.sources.export import write_export
@@ -18,9 +20,8 @@ class ExportAdapter(Adapter):
     """Cuts the file into chunks. It has no data subjects, because an export is shown to everybody.
 
     Args:
-        published: All fields of the dataset.
+        query: Its only possible condition is the one on the change column.
         row_filter: The conditions of the grant.
-        since: The condition on the change column, or None for a complete export.
     """
 
     interrupted_by = ("close", "stop", "grant-change")
@@ -30,20 +31,20 @@ class ExportAdapter(Adapter):
         source: Source,
         *,
         fields: Sequence[SourceField],
-        published: tuple[SourceField, ...],
+        query: Query,
         row_filter: tuple[Condition, ...],
-        since: Condition | None,
         file_format: FileFormat,
         timeout_s: float,
+        guard: ColumnGuard | None = None,
     ) -> None:
         media_type = FILE_MEDIA_TYPES[file_format]
         super().__init__(source, media_type=media_type, mode="export", timeout_s=timeout_s)
         self.workload = "export"
         self._fields = fields
         self._row_filter = row_filter
-        self._since = since
-        conditions = row_filter if since is None else (*row_filter, since)
-        self._query = Query(conditions, published=published, select_all=True)
+        self._guard = guard
+        self._since = query.conditions[0] if query.conditions else None
+        self._query = replace(query, conditions=row_filter + query.conditions)
         self._file_format: FileFormat = file_format
         self._cancelled = threading.Event()
 
@@ -60,13 +61,16 @@ class ExportAdapter(Adapter):
         rows = write_export(
             self.source,
             fields=self._fields,
-            conditions=self._query.conditions,
+            query=self._query,
             file_format=self._file_format,
             write=writer.write,
             cancelled=self._cancelled,
             timeout_s=self.timeout_s,
         )
         writer.finish()
+        if self._guard is not None:
+            with self.source.cancel_on(self._cancelled):
+                self._guard.check_all()
         if since is not None:
             # Half of the remaining time, so that a slow check does not fail a finished export.
             timeout_s = max(0.0, deadline_s - time.monotonic()) / 2

@@ -1,16 +1,18 @@
 """The adapter for table queries: the matching rows, and the persons whom they are about."""
 
+from collections import deque
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
-from contracts.access_modes import classify_query
+from contracts.access_modes import classify_query, naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from contracts.exchanges import ROWS_MEDIA_TYPE
 from node.config import LimitsSection
 from node.gateway.exchange.messages import CHUNK_BYTES_MAX, Row
 from node.gateway.exchange.provider.adapter import Adapter
+from node.gateway.exchange.provider.column_guard import ColumnGuard
 from node.gateway.exchange.provider.row_filter import stream_filtered
 from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from node.gateway.exchange.spool import SpooledResult, encode_chunks
@@ -32,6 +34,7 @@ class QueryAdapter(Adapter):
         row_filter: The conditions of the grant, which apply in addition to the query.
         accessed: The result of `contracts.access_modes.accessed_fields`.
         scalar_fields: The result of `contracts.grants.list_scalar_fields`.
+        guard: None for an access log.
     """
 
     def __init__(
@@ -44,6 +47,7 @@ class QueryAdapter(Adapter):
         accessed: Mapping[str, frozenset[str]],
         limits: LimitsSection,
         scalar_fields: Sequence[str] = (),
+        guard: ColumnGuard | None = None,
     ) -> None:
         mode = classify_query(query)
         timeout_s = self._get_timeout_s(limits)
@@ -51,6 +55,7 @@ class QueryAdapter(Adapter):
         self._field_names = tuple(field.name for field in fields)
         self._query = replace(query, row_filter=row_filter)
         self._scalar_fields = scalar_fields
+        self._guard = guard
         self._row_filter = row_filter
         self._filtered_query = replace(query, conditions=row_filter + query.conditions)
         self._limits = limits
@@ -80,6 +85,7 @@ class QueryAdapter(Adapter):
         limit_rows = partial(
             RowLimiter, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max
         )
+        self._check_similar_cells()
         if not collector.may_find_others:
             with closing(self._stream(self._query, self._row_filter)) as rows:
                 released = limit_rows(rows)
@@ -93,15 +99,29 @@ class QueryAdapter(Adapter):
                 self._write_chunks(released, result)
                 for _ in scanned:  # the rows beyond the query's limit have subjects too
                     pass
+        if self._guard is not None:
+            self._guard.check_watched()
         return released.count
 
+    def _check_similar_cells(self) -> None:
+        """Fail a lookup if a row within the row filter may be a named person's.
+
+        Reading that row fails in any case. Here it is read without the query's other conditions and
+        its limit, with which a consumer could otherwise find out what the row contains.
+        """
+        for condition in naming_conditions(self._query):
+            if self.source.has_similar_cells(condition):
+                query = replace(self._query, conditions=(condition,), limit=None)
+                with closing(self._stream(query, self._row_filter, [condition.field])) as rows:
+                    deque(rows, maxlen=0)
+
     def _stream(
-        self, query: Query, row_filter: tuple[Condition, ...]
+        self, query: Query, row_filter: tuple[Condition, ...], fields: Sequence[SourceField] = ()
     ) -> Generator[Row, None, None]:
         return stream_filtered(
             self.source,
             row_filter,
-            fields=self._collector.columns,
+            fields=fields or self._collector.columns,
             query=query,
             rows_max=self._limits.result_rows_max,
             bytes_max=self._limits.result_bytes_max,
@@ -124,6 +144,8 @@ class QueryAdapter(Adapter):
         names = self._field_names
         if self._scalar_fields:
             rows = map(self._check_scalar_fields, rows)
+        if self._guard is not None:
+            rows = self._guard.watch(rows)
         for chunk in encode_chunks(names, (row[: len(names)] for row in rows)):
             if len(chunk) > CHUNK_BYTES_MAX:
                 raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")

@@ -163,6 +163,7 @@ class Provider:
             node=node,
             sources=sources,
             subjects=vault.subjects,
+            unchecked_fields=vault.unchecked_fields,
             spool=spool,
             export_spool=export_spool,
             tag_keys=self.tag_keys,

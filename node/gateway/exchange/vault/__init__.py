@@ -17,7 +17,7 @@ valid. Start with `Vault`, which lists the parts. They share one database, with 
 | `first-seen`     | empty               | when a sweep found the scope without its document      |
 | any other        | document id         | a document: a tag key, a consent, or its loss marker   |
 
-The other entries say nothing about a person, and outlive the scopes. They are encrypted under the
+The other entries link no exchange to a person, and outlive the scopes. They are encrypted under the
 node's secret unless marked as plaintext. H() is a hash that is keyed with that secret.
 
 | key                   | value                                                         |
@@ -28,11 +28,12 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `f` H(grant)          | `FieldUsage` as JSON                                          |
 | `l` H(grant, version) | exact rows and bytes charged to the version's limits, as JSON |
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
+| `m` H(source)         | the latest scans of a table's identifiers, with its odd cells |
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
-| `q` dataset           | plaintext: the names of its unchecked fields                  |
+| `h` dataset           | plaintext: the names of its unchecked fields                  |
 | `#`                   | plaintext: `VERSION`                                          |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
@@ -52,6 +53,7 @@ from node.gateway.exchange.vault.journals import ExchangeJournal, RevocationJour
 from node.gateway.exchange.vault.progress import ProgressStore
 from node.gateway.exchange.vault.restore_state import RestoreState
 from node.gateway.exchange.vault.scopes import ScopeRegistry
+from node.gateway.exchange.vault.source_scans import SourceScanStore
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.gateway.exchange.vault.subjects import SubjectStore
 from node.gateway.exchange.vault.unchecked_fields import UncheckedFieldStore
@@ -175,6 +177,7 @@ class Vault:
         self.write_journal = WriteJournal(storage)
         self.revocation_journal = RevocationJournal(storage)
         self.progress = ProgressStore(store)
+        self.source_scans = SourceScanStore(storage, identity)
         self.restore_state = RestoreState(storage)
 
     def get_access_table(self, ledger_id: bytes, period: int) -> AccessTable:

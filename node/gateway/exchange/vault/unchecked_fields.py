@@ -16,10 +16,10 @@ class UncheckedFieldStore:
 
     def get(self, dataset: str) -> frozenset[str]:
         """Return the unchecked fields of one of the department's datasets. Blocking."""
-        stored = self._storage.store.get(b"q" + dataset.encode())
+        stored = self._storage.store.get(b"h" + dataset.encode())
         return frozenset(() if stored is None else msgspec.msgpack.decode(stored, type=list[str]))
 
     def put(self, dataset: str, fields: Set[str]) -> asyncio.Future[None]:
         """Replace a dataset's unchecked fields."""
         value = msgspec.msgpack.encode(sorted(fields)) if fields else None
-        return self._storage.writer.write({b"q" + dataset.encode(): value})
+        return self._storage.writer.write({b"h" + dataset.encode(): value})

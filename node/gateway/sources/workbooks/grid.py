@@ -65,7 +65,7 @@ class Grid:
             cell = self._sheet.rows[row][column]
             if isinstance(cell, Unreadable) and cell.placeholder not in faults:
                 message = f"cell {name_cell(row, column)} {cell.problem}"
-                faults[cell.placeholder] = ColumnFault(message, cell.placeholder)
+                faults[cell.placeholder] = ColumnFault(message, cell.placeholder, str(cell))
         return list(faults.values())
 
     def _is_filled(self, row: int, column: int) -> bool:

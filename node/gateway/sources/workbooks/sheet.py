@@ -94,6 +94,7 @@ class Sheet:
         rows: Each ends at its last cell with content, until `pad` is called.
         hidden_rows: Includes the rows that a filter hides.
         totals: For each row that aggregates other rows, the first column that does so.
+        other_names: The names of the workbook's other sheets.
     """
 
     budget: MemoryBudget
@@ -103,6 +104,7 @@ class Sheet:
     hidden_rows: set[int] = field(default_factory=set)
     hidden_columns: set[int] = field(default_factory=set)
     totals: dict[int, int] = field(default_factory=dict)
+    other_names: tuple[str, ...] = ()
 
     def put(self, row: int, column: int, cell: Cell) -> None:
         """Store a cell. Shared or repeated text is charged each time, as the table will copy it."""

@@ -18,8 +18,10 @@ from support.source_values import (
     check_values,
     make_fields,
     tables,
+    trim,
     with_codes,
 )
+from support.stored_tables import save
 
 from contracts.catalogue import SourceField
 from node.gateway.drafting.datasets import infer_draft
@@ -86,7 +88,7 @@ def test_any_text_arrives(
     (folder / "a.csv").write_bytes(text.encode(encoding))
     settings = {"kind": "csv", "dataset": "a", "path": "a.csv", "totals": "keep"}
     source = create_source(settings | {"encoding": encoding, "delimiter": delimiter}, folder)
-    expected = [[cell or None for cell in row] for row in rows]
+    expected = [[trim(cell) or None for cell in row] for row in rows]
     check_values(source, make_fields(id="text", a="text", b="text"), expected)
 
 
@@ -174,13 +176,13 @@ def test_edition_that_contradicts_the_settings_is_refused(
 ) -> None:
     source, fields = publish(tmp_path, HEADER + ROWS + footer, **given)
     check_values(source, fields, DAYS, routes=["query"], searched_rows=0)
-    (tmp_path / "a.csv").write_text(HEADER + ROWS + next_footer)
+    save(tmp_path / "a.csv", HEADER + ROWS + next_footer)
     check_refused(source, fields, match=refusal)
 
 
 def test_edition_without_its_title_does_not_lose_the_first_row(tmp_path: Path) -> None:
     source, fields = publish(tmp_path, HEADER + ROWS, header_lines=1, column_names=["a", "b"])
-    (tmp_path / "a.csv").write_text(ROWS)
+    save(tmp_path / "a.csv", ROWS)
     check_refused(source, fields, match="line 1 may be a row")
 
 
@@ -191,5 +193,5 @@ def test_labelled_total_among_the_rows_stops_the_proposal(tmp_path: Path, middle
 
 def test_row_in_place_of_the_header_is_not_quoted_in_the_error(tmp_path: Path) -> None:
     source, fields = publish(tmp_path, "name,diagnosis\nAda Example,flu\n")
-    (tmp_path / "a.csv").write_text("Ada Example,flu\n")
+    save(tmp_path / "a.csv", "Ada Example,flu\nBo,none\n")
     check_refused(source, fields, match="^(?!.*Ada).*no column name")

@@ -19,6 +19,7 @@ from support.source_values import (
     check_refused,
     check_values,
     make_fields,
+    trim,
     with_codes,
 )
 
@@ -110,7 +111,12 @@ def test_each_type_delivers_what_was_written(data: st.DataObject, types: list[st
 def test_odd_values_arrive_after_thousands_of_nulls(declared: str, column: list[Any]) -> None:
     rows = with_codes(zip([*[None] * 2_100, *column]))
     with open_file([declared], rows) as source:
-        check_values(source, get_declared_fields(source), rows, searched_rows=len(column))
+        check_values(
+            source,
+            get_declared_fields(source),
+            [map(trim, row) for row in rows],
+            searched_rows=len(column),
+        )
 
 
 @pytest.mark.interop
@@ -156,9 +162,11 @@ def test_only_a_resident_number_is_respelled() -> None:
         SourceField("v1", "text", "local"),
     ]
     unchanged = [(stored, stored) for stored in others]
-    with open_file(["VARCHAR"], [*unchanged, ("a1 ", "a1 ")]) as source:
-        check_values(source, fields, [*unchanged, ("A1", "a1 ")], searched_rows=1)
-        check_values(source, fields[1:], [(each,) for each in ["a1 ", *others]], searched_rows=4)
+    with open_file(["VARCHAR"], [*unchanged, *[("a1 ", "a1 ")] * 3]) as source:
+        check_values(source, fields, [*unchanged, *[("A1", "a1")] * 3], searched_rows=1)
+        check_values(
+            source, fields[1:], [(each,) for each in [*["a1"] * 3, *others]], searched_rows=4
+        )
 
 
 def test_a_time_column_does_not_change_the_export_of_a_double() -> None:

@@ -21,9 +21,12 @@ from support.source_values import (
     decimals,
     make_fields,
     tables,
+    trim,
     with_codes,
 )
 from support.workbooks import ERROR, KINDS, Formatted, Formula, OdsCell, SheetContent, open_workbook
+
+from node.admin.server.source_monitor import find_source_errors
 
 pytestmark = pytest.mark.slow
 
@@ -77,7 +80,9 @@ def test_cells_arrive_as_calamine_reads_them(kind: str, is_1904: bool, rows: lis
 @each_kind
 def test_text_keeps_its_spelling(tmp_path: Path, kind: str) -> None:
     texts = [text for text in ODD_TEXTS if text and (kind != "ods" or fits_xml(text))]
-    check_column(tmp_path, kind, [(text, text) for text in [*texts, "_x000D_", "_x005F_"]])
+    check_column(
+        tmp_path, kind, [(text, trim(text) or None) for text in [*texts, "_x000D_", "_x005F_"]]
+    )
 
 
 @each_kind
@@ -152,7 +157,7 @@ def test_ods_whitespace_comments_and_durations(tmp_path: Path) -> None:
         ([[*NAMES, None, "x", "y"], ["a", 1, None, "b", 2], ["c", 3]], "D1 .* second table"),
         ([NAMES, *ROWS, [], ["Towns"], ["town", "area"], ["c", 3]], "A6 .* second table"),
         ([NAMES, [None, "km2"], *ROWS], "B2 .* second row of headings"),
-        ([NAMES, *ROWS, NAMES, ["c", 3]], "A4 .* second table"),
+        ([NAMES, *ROWS, NAMES, ["c", 3]], "line 4 repeats the column names"),
     ],
 )
 def test_other_than_a_grid_is_refused(tmp_path: Path, kind: str, content: Any, reason: str) -> None:
@@ -173,7 +178,9 @@ def test_other_than_a_grid_is_refused(tmp_path: Path, kind: str, content: Any, r
 def test_total_or_uncalculated_formula_is_refused(
     tmp_path: Path, kind: str, content: Any, reason: str
 ) -> None:
-    check_refused(open_workbook(tmp_path, content, kind), NUMBER, match=reason, routes=["query"])
+    source = open_workbook(tmp_path, content, kind)
+    check_refused(source, NUMBER, match=f"{reason}|a cell with an error", routes=["query"])
+    assert re.search(reason, str(*find_source_errors("t", source, tuple(NUMBER))))
 
 
 def test_totals_row_of_a_table_is_refused(tmp_path: Path) -> None:
@@ -195,14 +202,16 @@ def test_totals_row_of_a_table_is_refused(tmp_path: Path) -> None:
 )
 def test_fault_blocks_only_its_column(tmp_path: Path, kind: str, content: Any, reason: str) -> None:
     source = open_workbook(tmp_path, content, kind)
-    check_refused(source, NUMBER, match=reason)
+    check_refused(source, NUMBER, match=f"{reason}|a cell with an error")
+    assert reason in source.sample(NUMBER)["v"].message
     check_values(source, NUMBER[:1], [["a"]], routes=["query"])
 
 
 @pytest.mark.parametrize("days", [-1, 0, 60, 20240131])
 def test_date_outside_the_calendar_is_refused(tmp_path: Path, days: int) -> None:
     source = open_workbook(tmp_path, [NAMES, ["a", Formatted(days, "yyyy-mm-dd")]])
-    check_refused(source, TEXT, match="B2 has a date outside", routes=["query"])
+    check_refused(source, TEXT, match="a cell with an error", routes=["query"])
+    assert "B2 has a date outside" in source.sample(TEXT)["v"].message
 
 
 @each_kind

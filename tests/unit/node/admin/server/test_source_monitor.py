@@ -10,6 +10,7 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
+from support.stored_tables import save
 
 from contracts.catalogue import SourceField
 from node.admin.server import source_monitor
@@ -78,6 +79,7 @@ def test_running_node_notices_a_dropped_column_until_its_field_is_removed(
         url, columns = f"sqlite:///{file}", {"fax": "telefax"}
         with closing(SqlSource("permits", url=url, table="permits", columns=columns)) as source:
             department = Mock(sources=SourceRegistry({"permits": source}))
+            department.node.view().get.return_value = None
             monitor, alarms = source_monitor.SourceMonitor(department), department.node.alarms
             asyncio.run(monitor.check_due_sources())
             database.execute("ALTER TABLE permits DROP COLUMN telefax")
@@ -115,7 +117,7 @@ def test_file_in_a_closed_directory_is_not_called_missing(tmp_path: Path) -> Non
     assert "node's user" in closed.remedy
 
 
-def test_resident_numbers_are_counted_daily_and_when_the_file_changes(
+def test_identifiers_are_scanned_at_intervals_and_when_the_file_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "people.csv"
@@ -124,22 +126,23 @@ def test_resident_numbers_are_counted_daily_and_when_the_file_changes(
     department.node.view().read_description().accepted_malformed = 1
     fields = (SourceField("id", "text", "resident", ("[0-9]{4}",)),)
     monkeypatch.setattr(source_monitor, "published_fields", lambda *_: fields)
+    monkeypatch.setattr(source_monitor, "get_patterns", lambda _: ())
     monkeypatch.setattr("contracts.catalogue.get_dataset", Mock())
     monitor, alarms = source_monitor.SourceMonitor(department), department.node.alarms
 
-    async def poll(hours: int) -> list[str]:
-        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: hours * 3_600)
+    async def poll(seconds: int) -> list[str]:
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: seconds)
         await monitor.check_due_sources()
         alarms.reset_mock()
         await monitor.scan_due_sources()
         return [name for name, *_ in alarms.method_calls]
 
-    file.write_text("id\n1001\nsecret\n")
-    assert [asyncio.run(poll(hours)) for hours in (0, 23, 25)] == [["clear"], [], ["clear"]]
-    file.write_text("id\n1001\nsecret\nsecret\n")
-    assert asyncio.run(poll(25)) == ["activate"]
+    save(file, "id\n1001\n1002\nsecret\n")
+    assert [asyncio.run(poll(seconds)) for seconds in (0, 23, 35)] == [["clear"], [], ["clear"]]
+    save(file, "id\n1001\n1002\nsecret\nsecret\n")
+    assert asyncio.run(poll(35)) == ["activate"]
     [alarm] = alarms.activate.call_args.args
     assert "list-malformed people id" in alarm.detail and "secret" not in alarm.detail
-    file.write_text("id\n1\n2\n")
-    assert asyncio.run(poll(25)) == ["activate"]
+    save(file, "id\n101\n102\n103\n")
+    assert asyncio.run(poll(35)) == ["activate"]
     assert "leading zeros" in alarms.activate.call_args.args[0].detail

@@ -82,8 +82,8 @@ def test_unreadable_column_is_omitted_with_reason(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("header", "configured", "delivered", "left_out"),
     [
-        ("ID,id,name", {}, {"id": 1, "id_2": 2, "name": 3}, []),
-        ("Id,iD,id", {}, {"id": 1, "id_2": 2, "id_3": 3}, []),
+        ("ID,id,name", {"id_2": "id", "id": "ID"}, {"id": 1, "id_2": 2, "name": 3}, []),
+        ("Id,iD,id", {"id_2": "iD", "id": "Id", "id_3": "id"}, {"id": 1, "id_2": 2, "id_3": 3}, []),
         ("id,name,name", {}, {"id": 1}, ["name"]),
         ("id,,", {}, {"id": 1}, ["no name"]),
         ("Person,ID,name", {"person": "ID"}, {"person_2": 1, "person": 2, "name": 3}, []),

@@ -99,7 +99,10 @@ def test_doubtful_column_names_are_not_guessed(
     (tmp_path / "a.csv").write_text(text)
     with pytest.raises(DeclarationRequired) as stop:
         propose(tmp_path / "a.csv")
-    outcomes = [propose(tmp_path / "a.csv", **each)[2] for each in stop.value.choices.values()]
+    outcomes = [
+        propose(tmp_path / "a.csv", may_be_empty=True, **each)[2]
+        for each in stop.value.choices.values()
+    ]
     assert outcomes == [first_choice, second_choice]
 
 

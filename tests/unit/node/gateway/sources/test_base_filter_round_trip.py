@@ -30,6 +30,7 @@ import pytest
 import xlsxwriter
 from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
+from support.source_values import trim
 
 from contracts.catalogue import (
     Condition,
@@ -119,7 +120,13 @@ def assert_every_spelling_is_found(source: Source, column: str) -> None:
     """Assert that a lookup of a local number finds the rows with any of its Unicode forms."""
     field = SourceField(column, "text", "local")
     values = read(source, field, Query())
-    for value in sorted(set(values) - {None})[:SPELLINGS_MAX]:
+    source.scan_identifiers(field)
+    # Only a scan finds the cells with blanks around them, and an API has none.
+    stored = read(source, field._replace(subject_kind=None), Query())
+    padded = {
+        trim(each) for each in stored if each != trim(each) and isinstance(source, HttpSource)
+    }
+    for value in sorted(set(values) - {None, "", *padded})[:SPELLINGS_MAX]:
         number = normalize_text(value)
         expected = [each for each in values if each is not None and normalize_text(each) == number]
         try:

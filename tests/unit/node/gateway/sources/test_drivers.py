@@ -176,7 +176,7 @@ def export_bytes(
     count = write_export(
         source,
         fields=fields,
-        conditions=conditions,
+        query=Query(tuple(conditions)),
         file_format=file_format,
         write=pieces.append,
         cancelled=cancelled or threading.Event(),

@@ -13,6 +13,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import chain, repeat
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import duckdb
@@ -86,7 +87,7 @@ def export(
 ) -> bytes:
     pieces: list[bytes] = []
     defaults: dict[str, Any] = {
-        "conditions": (),
+        "query": Query(),
         "write": pieces.append,
         "cancelled": threading.Event(),
         "timeout_s": 60,
@@ -200,7 +201,7 @@ def test_an_export_has_the_rows_that_a_query_returns(
     query = Query(tuple(conditions))
     expected = source.read(fields=fields, query=query, rows_max=99, bytes_max=10**6, timeout_s=60)
     source.stream = None  # type: ignore[assignment, method-assign]  # no Python code per row
-    content = export(source, fields, file_format, conditions=conditions)
+    content = export(source, fields, file_format, query=query)
     assert read_back(folder, content, fields)[1] == parse(expected.rows, fields)
 
 
@@ -294,10 +295,11 @@ def test_rows_outside_the_filter_have_no_effect(tmp_path: Path, has_snapshot: bo
     fields, conditions = [INCOME, SEEN], [Condition(ROOMS, ">", 0), Condition(ACTIVE, "=", True)]
 
     def export_rows(*rows: Row) -> bytes:
-        source = write_file(tmp_path, "csv", rows, [ROOMS, ACTIVE, *fields])
+        folder = Path(mkdtemp(dir=tmp_path))
+        source = write_file(folder, "csv", rows, [ROOMS, ACTIVE, *fields])
         if not has_snapshot:
             source.open_snapshot = lambda **_: nullcontext()  # type: ignore[assignment, method-assign]
-        return export(source, fields, conditions=conditions)
+        return export(source, fields, query=Query(tuple(conditions)))
 
     inside = ("1", "t", "1.5", "2024-01-31T10:00Z")
     outside = [("1", "f", "1e-30", "2024-01-31T10:00"), ("bad", "f", "bad", "bad")]
@@ -309,13 +311,13 @@ def test_rows_outside_the_filter_have_no_effect(tmp_path: Path, has_snapshot: bo
 def test_a_condition_whose_result_depends_on_a_missing_zone_is_refused(tmp_path: Path) -> None:
     source = write_file(tmp_path, "parquet", ROWS)
     with pytest.raises(QueryRefused, match="time zone"):
-        export(source, conditions=[Condition(SEEN, ">", "2024-01-31T10:00:00")])
+        export(source, query=Query((Condition(SEEN, ">", "2024-01-31T10:00:00"),)))
 
 
-def test_a_file_that_changes_during_the_export_is_an_error(tmp_path: Path) -> None:
-    source = write_file(tmp_path, "csv", ROWS[2:])
+def test_a_parquet_file_that_is_overwritten_during_the_export_is_an_error(tmp_path: Path) -> None:
+    source = write_file(tmp_path, "parquet", ROWS[2:])
     with pytest.raises(SourceUnavailable, match="changed"):
-        export(source, write=lambda _: write_file(tmp_path, "csv", ROWS[2:] * 2))
+        export(source, write=lambda _: os.utime(tmp_path / "it's.parquet", (0, 0)))
 
 
 def endless_rows() -> Iterator[Row]:
@@ -417,7 +419,7 @@ def test_text_is_released_unchanged_and_compared_in_nfc(tmp_path: Path, kind: An
             query = parse_query(json.dumps({"where": {"name": text}}).encode(), [NAME])
             found = source.read(fields=[NAME], query=query, rows_max=9, bytes_max=999, timeout_s=60)
             assert found.rows == ((text,),)
-            content = export(source, [NAME], conditions=query.conditions)
+            content = export(source, [NAME], query=query)
             assert read_back(tmp_path, content, [NAME])[1] == Counter(found.rows)
     for file_format in FORMATS:
         content = export(FakeSource(rows), [NAME], file_format)

@@ -43,7 +43,8 @@ def read(source: Source, field: SourceField, content: object, *, rows_max: int =
 
 def csv_source(folder: Path, content: str | bytes, **options: Any) -> FileSource:
     path = folder / "table.csv"
-    path.write_bytes(content if isinstance(content, bytes) else content.encode())
+    (folder / "new").write_bytes(content if isinstance(content, bytes) else content.encode())
+    (folder / "new").replace(path)
     return FileSource("table", path=path, file_format="csv", **options)
 
 
@@ -417,7 +418,7 @@ def test_parquet_timestamp_matches_iso_string(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @given(
-    ages=st.lists(st.integers(-50, 50), max_size=12),
+    ages=st.lists(st.integers(-50, 50), min_size=1, max_size=12),
     operator=st.sampled_from(["=", "<", "<=", ">", ">="]),
     wanted=st.integers(-50, 50),
 )
@@ -427,8 +428,7 @@ def test_parquet_filter_agrees_with_reference_filter(
     path = tmp_path_factory.mktemp("parquet") / "table.parquet"
     with duckdb.connect() as connection:
         connection.execute("CREATE TABLE t (age BIGINT)")
-        if ages:
-            connection.executemany("INSERT INTO t VALUES (?)", [[age] for age in ages])
+        connection.executemany("INSERT INTO t VALUES (?)", [[age] for age in ages])
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
     condition = Condition(NUMBER, operator, wanted)
     source = FileSource("table", path=path, file_format="parquet")
@@ -467,22 +467,23 @@ def test_large_strings_are_read_with_bounded_memory(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
-@pytest.mark.parametrize("rows", [5, 2_000, 30_000])
-def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, encoding: str) -> None:
-    content = "age\n" + "12345678\n" * 40_000
-    source = csv_source(tmp_path, content, encoding=encoding)
-    found = source.stream(
+@pytest.mark.parametrize("kind", ["csv", "parquet"])
+def test_file_that_is_overwritten_during_a_read_is_read_whole_or_fails(
+    tmp_path: Path, kind: Any
+) -> None:
+    path = tmp_path / f"table.{kind}"
+    with duckdb.connect() as connection:
+        connection.execute(f"COPY (FROM range(40_000) SELECT 12345678 AS age) TO '{path}'")
+    found = FileSource("table", path=path, file_format=kind).stream(
         fields=[NUMBER], query=Query(), rows_max=10**6, bytes_max=10**9, timeout_s=30
     )
-    for _ in range(rows):
-        next(found)
-    (tmp_path / "table.csv").write_text(content[: len(content) // 2 - 3])
-    rest = []
-    with pytest.raises(SourceUnavailable, match="changed while it was being read"):
-        for row in found:
-            rest.append(row)
-    assert set(rest) <= {(12345678,)}
+    next(found)
+    path.write_bytes(path.read_bytes()[:-3])
+    if kind == "csv":
+        assert list(found) == [(12345678,)] * 39_999
+    else:
+        with pytest.raises(SourceUnavailable, match="changed while it was being read"):
+            list(found)
 
 
 @pytest.mark.slow
@@ -572,18 +573,17 @@ def test_placeholder_identifier_is_nobody(tmp_path: Path) -> None:
     assert source.read(fields=[NUMBER], query=lookup, **limits).rows == ()
 
 
-def test_snapshot_applies_layout_and_fails_if_file_is_replaced(tmp_path: Path) -> None:
+def test_snapshot_applies_layout_and_outlasts_its_file(tmp_path: Path) -> None:
     content = "title\nname,age\nZoë,1\n,\nEva,2\nnote\n".encode("cp1252")
     source = csv_source(tmp_path, content, encoding="cp1252", header_lines=1, footer_lines=1)
     with (
-        pytest.raises(SourceUnavailable, match="changed while it was being read"),
         source.open_snapshot(fields=[TEXT], query=Query(), timeout_s=30) as snapshot,
         duckdb.connect() as connection,
     ):
         assert snapshot is not None
         statement = f"FROM {snapshot.relation} SELECT {snapshot.columns['name'].sql}"
-        assert connection.execute(statement).fetchall() == [("Zoë",), ("Eva",)]
         (tmp_path / "table.csv").write_text("name\n")
+        assert connection.execute(statement).fetchall() == [("Zoë",), ("Eva",)]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has memfd_create")

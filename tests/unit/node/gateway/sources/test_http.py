@@ -20,7 +20,7 @@ from support.json_api import (
     serve,
 )
 
-from contracts.catalogue import FieldType, QueryRefused, SourceField
+from contracts.catalogue import FieldType, Query, QueryRefused, SourceField
 from node.admin.server.source_monitor import find_source_errors
 from node.errors import ConfigInvalid
 from node.gateway.sources.base import (
@@ -319,7 +319,7 @@ def test_export_needs_all_rows_in_one_response(api: JsonApi) -> None:
         return write_export(
             api.create_source(pagination="link"),
             fields=[ID, CODE],
-            conditions=(),
+            query=Query(),
             file_format="csv",
             write=lambda _: None,
             cancelled=threading.Event(),

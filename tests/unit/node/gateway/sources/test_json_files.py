@@ -77,7 +77,7 @@ def test_export_has_exact_numbers(tmp_path: Path) -> None:
     write_export(
         FileSource("t", path=tmp_path / "t.json", file_format="json"),
         fields=[SourceField("a", "decimal")],
-        conditions=(),
+        query=Query(),
         file_format="csv",
         write=pieces.append,
         cancelled=threading.Event(),

@@ -54,9 +54,9 @@ def test_empty_and_repeated_names_affect_only_their_columns(tmp_path: Path) -> N
 def test_replaced_workbook_is_loaded_again(tmp_path: Path) -> None:
     source = open_workbook(tmp_path, [["a"], [1]])
     assert read(source, a="integer") == ((1,),)
-    write_xlsx(tmp_path / "new.xlsx", SheetContent([["a"]]))
+    write_xlsx(tmp_path / "new.xlsx", SheetContent([["a"], [2]]))
     (tmp_path / "new.xlsx").rename(tmp_path / "t.xlsx")
-    assert read(source, a="integer") == ()
+    assert read(source, a="integer") == ((2,),)
 
 
 @pytest.mark.slow

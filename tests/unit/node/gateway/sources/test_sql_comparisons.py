@@ -49,7 +49,7 @@ def export(source: Source, query: Query) -> bytes:
     write_export(
         source,
         fields=[ID],
-        conditions=query.conditions,
+        query=query,
         file_format="csv",
         write=pieces.append,
         cancelled=Event(),
@@ -86,6 +86,13 @@ def test_lookup_has_the_databases_result_or_fails(database: Database, suffix: st
         with database.open(table) as source:
             assert read(source, where(CODE, "Ada@Example.org")) == [0], declared
             assert read(source, where(CODE, "Bob")) == [], declared
+
+
+def test_row_that_only_the_collation_finds_fails_a_lookup(database: Database) -> None:
+    declared = {"sqlite": "text", "postgresql": "code"}.get(database.kind, MYSQL_COLUMNS[0])
+    table = database.create_table(declared, "'Straße'", "'A\u200bB'")
+    for requested in ("Strase", "AB"):
+        assert_agrees_or_fails(database, table, requested)
 
 
 def test_citext_ignores_case_outside_the_search_path(database: Database) -> None:

@@ -86,10 +86,12 @@ def test_numeric_placeholder_is_no_identifier(database: Database) -> None:
         assert read(source, LOOKUP) == []
 
 
-def test_one_of_several_subject_fields_is_enough(database: Database) -> None:
+def test_only_a_lookup_needs_identifiers_in_its_own_field(database: Database) -> None:
     query = replace(LOOKUP, published=(CODE, SourceField("id", "text", "local")))
     with database.open(database.create_table("varchar(9)", "NULL")) as source:
-        assert read(source, query) == []
+        assert len(read(source, replace(query, conditions=()))) == 1
+        with pytest.raises(EmptySource):
+            read(source, query)
 
 
 @tables_and_views
@@ -107,7 +109,8 @@ def test_empty_table_can_be_examined(database: Database) -> None:
         assert [column.name for column in source.describe()] == ["id", "v"]
         with source.scan_column(CODE, ["[0-9]"]) as scan:
             assert (scan.skipped, list(scan.cells)) == (0, [])
-        assert "it has no rows" in source.sample([ID, CODE])["v"].message
+        with pytest.raises(EmptySource):
+            source.sample([ID, CODE])
 
 
 def test_missing_subject_column_is_blamed_on_its_field_alone(database: Database) -> None:

@@ -21,13 +21,17 @@ A, B = "999990019", "999900270"
 @pytest.mark.parametrize(
     "text",
     [
-        *(f"{A}{separator}{B}" for separator in (";", ",", ", ", " ", "|", "/", "\n", "、", " & ")),
+        *(
+            f"{A}{separator}{B}"
+            for separator in (";", ",", ", ", " ", "|", "/", "-", "\n", "、", " & ")
+        ),
         f'[{{"id_number": "{A}", "in_care": true}}, {{"id_number": {B}, "born": "2020-01-01"}}]',
         f'{{"url":"https://example.org/1","children":[{A},{B}]}}',
         f'"[\\"{A}\\",\\n{B}]"',
         f"[{A}.0, {B}.0]",
         f"{{{A},{B}}}",
         f"Ben ({A}), Cleo: {B}.",
+        f"Ben/{A}, {B}-Cleo",
         f"Ben,7,{A},Cleo,9,{B}",
         f"张三{A}，李四{B}",
         f'["\\u4e09{A}", "\\u56db{B}"]',
@@ -72,6 +76,9 @@ def test_other_values_have_no_number(text: str) -> None:
         ([*["[]", "", "-", "null"] * 500, f"[{A}]"], "list"),
         (["[99990027]", f"[{A}]"], "list"),
         ([A, B, f"{A} (cancelled)"], "lookalike"),
+        ([f"+31 {A}", f"+32 {B}"], "lookalike"),
+        ([f"Invoice {A}", f"Invoice {B}"], "lookalike"),
+        ([f"[{A}]", f"[{B}]"], "list"),
         ([*[A] * 200, f"{A};{B}"], "lookalike"),
         (["paid", "late", f"call {A}"], "other"),
         ([*["20240304;20240305"] * 9, f"order {A}"], "other"),
@@ -84,3 +91,14 @@ def test_most_filled_cells_decide(tmp_path: Path, cells: Sequence[str], content:
         csv.writer(file).writerows([("id", "v"), *enumerate(cells)])
     with closing(FileSource("table", path=path, file_format="csv", delimiter=",")) as source:
         assert classify_columns(source, fields, fields, NINE_DIGITS.patterns) == {"v": content}
+
+
+@pytest.mark.parametrize(("mentioned", "content"), [((A, B), "other"), ((B, A), "list")])
+def test_text_may_have_the_number_of_its_own_row(
+    tmp_path: Path, mentioned: tuple[str, str], content: str
+) -> None:
+    path, person = tmp_path / "t.csv", SourceField("id", "text", "resident", NINE_DIGITS.patterns)
+    path.write_text(f"id,v\n{A},Ada {mentioned[0]}\n{B},Ben {mentioned[1]}\n")
+    fields = [person, SourceField("v", "text")]
+    with closing(FileSource("table", path=path, file_format="csv")) as source:
+        assert classify_columns(source, fields[1:], fields, person.patterns) == {"v": content}

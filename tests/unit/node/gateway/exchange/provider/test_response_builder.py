@@ -52,13 +52,15 @@ def test_incremental_export_is_an_export_within_the_row_filter(
     pipeline: Pipeline, directory: Path
 ) -> None:
     changes = [("Hill", 1), ("Hill", 2), ("Hill", 3), ("Hill", None), ("Lake", 4)]
-    rows = [(f"P{index}", *change, None, None) for index, change in enumerate(changes)]
+    rows = [
+        (f"P{letter}", *change, None, None) for letter, change in zip("ABCDE", changes, strict=True)
+    ]
     hill = (RowCondition("district", "=", ("Hill",)),)
     with pipeline.session(new_source(directory, rows), modes=("export",), row_filter=hill) as run:
         outcome = run.request(["person"], {"all": True, "since": 2})
         file = run.request(["person"], {"all": True, "since": 2, "format": "csv"})
-    assert (file.rows, file.mode, file.tagged) == ([["person"], ["P1"], ["P2"]], "export", {})
-    assert (outcome.rows, outcome.mode, outcome.tagged) == ([["P1"], ["P2"]], "export", {})
+    assert (file.rows, file.mode, file.tagged) == ([["person"], ["PB"], ["PC"]], "export", {})
+    assert (outcome.rows, outcome.mode, outcome.tagged) == ([["PB"], ["PC"]], "export", {})
 
 
 @pytest.mark.parametrize(
@@ -161,7 +163,7 @@ def test_persons_beyond_limit_are_tagged_but_not_counted(
 
 @pytest.mark.parametrize("suffix", ["db", "csv"])
 def test_lookup_finds_every_spelling(pipeline: Pipeline, directory: Path, suffix: str) -> None:
-    spellings = ["AX", "ax", "AX ", "ax ", "A X", "BX"]
+    spellings = ["AX", "ax", "AX ", "ax ", "B X", "BX"]
     rows = [(person, "Hill", income, None, None) for income, person in enumerate(spellings)]
     with pipeline.session(new_source(directory, rows, suffix)) as session:
         outcome = session.request(["income", "person"], {"where": {"person": "AX"}})

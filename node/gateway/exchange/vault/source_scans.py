@@ -1,0 +1,32 @@
+"""The scans of a department's identifier columns, which lookups need right after a restart."""
+
+from collections.abc import Iterable
+
+from node.gateway.exchange.vault.storage import VaultStorage
+from node.replication.credentials.identity import Identity
+
+
+class SourceScanStore:
+    """Implements `node.gateway.sources.base.ScanStore`. Each scan replaces the one before."""
+
+    def __init__(self, storage: VaultStorage, identity: Identity) -> None:
+        self._storage = storage
+        self._identity = identity
+
+    def get(self, source: str) -> bytes | None:
+        """Return what was stored for a source, or None. Blocking."""
+        return self._storage.read_decrypted(self._store_key(source))
+
+    def put(self, source: str, content: bytes) -> None:
+        """Replace what is stored for a source. Blocking."""
+        if content != self.get(source):
+            key = self._store_key(source)
+            self._storage.store.write({key: self._storage.cipher.encrypt(key, content)})
+
+    def keep_only(self, sources: Iterable[str]) -> None:
+        """Delete what is stored for any other source. Blocking."""
+        if removed := set(self._storage.store.keys(b"m")) - set(map(self._store_key, sources)):
+            self._storage.store.write({}, removed)
+
+    def _store_key(self, source: str) -> bytes:
+        return b"m" + self._identity.derive("source-scan", source.encode())
