@@ -157,10 +157,15 @@ class _CheckResult(NamedTuple):
 
 
 class _Scan(NamedTuple):
-    """On what the last scan of a source depended, and when the next is due on the loop's clock."""
+    """On what the last scan of a source depended, and when the next is due on the loop's clock.
+
+    Attributes:
+        refusal: Why the dataset is not served, if the scan has found a reason.
+    """
 
     inputs: object
     next_scan_s: float
+    refusal: str | None = None
 
 
 class SourceMonitor:
@@ -210,7 +215,8 @@ class SourceMonitor:
         if last is not None and last.inputs == inputs and now_s() < last.next_scan_s:
             return
         started_s, interval_s = now_s(), BACKOFF_MAX_S
-        self._scans[name] = _Scan(inputs, started_s + interval_s)
+        earlier_refusal, refusal = last.refusal if last else None, None
+        self._scans[name] = _Scan(inputs, started_s + interval_s, earlier_refusal)
         source, _, fields = result.inputs
         accepted = node.view().read_description(dataset).accepted_malformed
         problem: str | None
@@ -219,12 +225,14 @@ class SourceMonitor:
             problem = find_malformed_error(name, columns, accepted)
             interval_s = sum(each.filled for each in columns.values()) / SCAN_CELLS_PER_S
             if any(find_column_refusal(*each, accepted) for each in columns.items()):
-                interval_s = 0  # The dataset is not served until a scan finds it corrected.
+                refusal, interval_s = problem, 0  # until a scan finds the cells corrected
         except (SourceUnavailable, SourceDataError) as error:
             problem = f"the identifiers of {name} could not be checked: {error}"
             problem = problem if result.is_healthy else None  # The other alarm gives the cause.
         pause_s = max(interval_s, SCAN_PAUSE_FACTOR * (now_s() - started_s), SCAN_INTERVAL_MIN_S)
-        self._scans[name] = _Scan(inputs, now_s() + min(pause_s, SCAN_INTERVAL_MAX_S))
+        self._scans[name] = _Scan(inputs, now_s() + min(pause_s, SCAN_INTERVAL_MAX_S), refusal)
+        if refusal != earlier_refusal and name in self._results:
+            self._results[name] = self._results[name]._replace(next_check_s=0.0)
         if problem is None:
             node.alarms.clear("malformed-numbers", about=qualified_name)
         else:
@@ -261,6 +269,8 @@ class SourceMonitor:
         errors = await run_in_thread(
             find_source_errors, name, source, () if was_healthy else fields
         )
+        if not errors and (scan := self._scans.get(name)) and scan.refusal:
+            errors = [ConfigInvalid(scan.refusal, remedy="")]
         if fields and not errors and not was_healthy:
             errors = await self._find_withheld_fields(name, source, fields)
         if not errors:

@@ -143,6 +143,13 @@ def test_identifiers_are_scanned_at_intervals_and_when_the_file_changes(
     assert asyncio.run(poll(35)) == ["activate"]
     [alarm] = alarms.activate.call_args.args
     assert "list-malformed people id" in alarm.detail and "secret" not in alarm.detail
-    save(file, "id\n101\n102\n103\n")
+    save(file, "id\n1\n2\n")
     assert asyncio.run(poll(35)) == ["activate"]
-    assert "leading zeros" in alarms.activate.call_args.args[0].detail
+    assert "most cells" in alarms.activate.call_args.args[0].detail
+    asyncio.run(monitor.check_due_sources())
+    [alarm] = alarms.activate.call_args.args
+    assert alarm.code == "source-incompatible" and "people cannot be served" in alarm.detail
+    save(file, "id\n1001\n")
+    assert asyncio.run(poll(35)) == ["clear"]
+    asyncio.run(monitor.check_due_sources())
+    alarms.clear.assert_called_with("source-incompatible", about=department.qualified_name())
