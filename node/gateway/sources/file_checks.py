@@ -430,7 +430,8 @@ def _check_notation(
                 f"the file writes {kind} in another notation than the provider has declared",
                 f"{field.name} has {kind} in another notation than the declared one",
                 "Save the file with the usual regional settings. If all its columns have changed "
-                f"for good, set {_RIVALS[notation][1]}.",
+                f"for good, set {_RIVALS[notation][1]}, and check the notation of its "
+                f"{'dates' if notation in NUMBERS else 'numbers'} too.",
             )
     return None
 
