@@ -207,7 +207,7 @@ def test_sources_are_reloaded_at_runtime_and_failures_reported(
         decided = {"classification": "public", "sharing": "open"}
         node.client("steward").post("/v1/datasets?skip_source_check=true", proposed | decided)
         wait_for(lambda: "rooms is published as date" in shown("alarms"), "the misfit")
-        assert "rents cannot serve the field rooms" in source_errors(node)
+        assert "rents fails the requests that need an invalid cell" in source_errors(node)
         (node.folder / "tokens.json").chmod(0o644)
         reload()
         wait_for(lambda: "can be read by others" in shown("alarms"), "the open token file")
