@@ -95,7 +95,8 @@ class WriteLoad:
 
 def is_retryable(failure: CommandError) -> bool:
     """Return whether the error is transient: the node is unavailable or the outcome unknown."""
-    transient = ("unknown-outcome:", "busy:", "no-leader:")
+    # Publishing without a source first writes to the vault, whose disk a test may have broken.
+    transient = ("unknown-outcome:", "busy:", "no-leader:", "disk-unavailable:")
     return failure.message.startswith(transient) or "cannot be reached" in failure.message
 
 
