@@ -305,9 +305,12 @@ class Notations:
         if not field.is_subject:
             return condition
         cells = self.list_similar_cells(condition)
+        column = self.identifier_columns.get(field.name)
+        has_width = not field.patterns and self.code_widths.get(field.name, 0) > 1
+        may_lack_zeros = has_width or (column is not None and column.may_lack_zeros)
         for identifier in condition.operands:
             cells += list_spellings(field, identifier, self.spelling)
-            if not field.patterns and identifier.isdigit():  # It may have lost its zeros.
+            if may_lack_zeros and identifier.isdigit():
                 cells.append(identifier.lstrip("0") or "0")
         return Condition(field, "in", tuple(dict.fromkeys(cells)))
 

@@ -189,8 +189,9 @@ def _scan_local_numbers(
 ) -> IdentifierColumn:
     with scan((), SAMPLE_ROWS) as found:
         sample = list(islice(iter_texts(field, notations, found.cells), SAMPLE_ROWS))
-    has_zeros = any(text.isdigit() and text != "0" and text.startswith("0") for text in sample)
-    describe = partial(_describe_form, has_zeros=has_zeros)
+    digits = [text for text in sample if text.isdigit()]
+    widths = {len(text) for text in digits if text != "0" and text.startswith("0")}
+    describe = partial(_describe_form, has_zeros=bool(widths))
     # Databases disagree about escapes for control characters, and limit a pattern's size.
     plain = [text for text in sample if text.isprintable() and len(text) < 100]
     counts = Counter(describe(text) for text in plain if not _is_malformed(text))
@@ -218,6 +219,7 @@ def _scan_local_numbers(
         filled=filled,
         malformed=malformed_count,
         case="upper" if letters.isupper() else "lower" if letters.islower() else None,
+        may_lack_zeros=not widths or 2 * sum(len(text) in widths for text in digits) > len(digits),
         malformed_cells=tuple(malformed),
         cells_by_key=_index(field, chain(malformed, *unusual.cells.values())),
         is_truncated=len(malformed) > MALFORMED_CELLS_MAX,

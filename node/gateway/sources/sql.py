@@ -27,6 +27,7 @@ from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, TypeVar
 
+import msgspec
 import sqlalchemy
 from cachetools import LRUCache
 from sqlalchemy import exc
@@ -321,8 +322,8 @@ class SqlSource(Source):
         )
         if not column.filled and (earlier := self._scan_memory.recall(self.scan_store, field)):
             # The table is probably being reloaded, so the same cells are about to return.
-            column = IdentifierColumn(
-                zeros_max=earlier.zeros_max, case=earlier.case, cells_by_key=earlier.cells_by_key
+            column = msgspec.structs.replace(
+                earlier, filled=0, malformed=0, unpadded=0, malformed_cells=(), is_truncated=False
             )
         self._scan_memory.save(self.scan_store, field, column)
         self._use_scan(field, column, is_new=True)

@@ -43,6 +43,8 @@ class IdentifierColumn(msgspec.Struct, frozen=True, kw_only=True):
         unpadded: Resident numbers that lookups find although they lack leading zeros.
         zeros_max: See `NumberFormat`.
         case: That of the letters in local numbers, if they have only one.
+        may_lack_zeros: Whether a short local number may have lost zeros. Not so in a column of
+            various widths, where 7 and 007 can be two persons.
         malformed_cells: The distinct ones.
         cells_by_key: The cells that the usual spellings miss, by their keys (`similar_cells`).
         is_truncated: Whether there are too many malformed cells to remember them all.
@@ -53,6 +55,7 @@ class IdentifierColumn(msgspec.Struct, frozen=True, kw_only=True):
     unpadded: int = 0
     zeros_max: int | None = None
     case: Literal["upper", "lower"] | None = None
+    may_lack_zeros: bool = False
     malformed_cells: tuple[str, ...] = ()
     cells_by_key: dict[str, list[str]] = {}
     is_truncated: bool = False

@@ -153,10 +153,10 @@ def test_null_matches_in_every_column(register: Register) -> None:
 
 def test_lookup_of_many_persons_is_split_into_lists(register: Register) -> None:
     source, _ = register
-    field = SourceField("id", "text", "resident", ("[0-9]{3}",))
-    query = Query((Condition(field, "in", tuple(f"{number:03}" for number in range(1, 1_000))),))
+    field = SourceField("id", "text", "local")
+    query = Query((Condition(field, "in", tuple(f"{number:03}" for number in range(1, 3_000))),))
     found = source.read(fields=[field], query=query, rows_max=9, bytes_max=99, timeout_s=30)
-    assert found.rows == (("007",), ("007",))
+    assert found.rows == (("007",),)
 
 
 @pytest.mark.usefixtures("register")

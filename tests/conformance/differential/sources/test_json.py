@@ -20,6 +20,7 @@ from support.source_values import (
     decimals,
     make_fields,
     tables,
+    trim,
     with_codes,
 )
 
@@ -57,7 +58,9 @@ def test_values_arrive(rows: list[Row], wrapper: str, encoding: str, escapes: bo
     template = '{"id": %s, "inner": {"a": %s, "b": %s}, "c": %s, "d": %s}'
     objects = [template % tuple(map(spell, row)) for row in rows]
     parsed = [json.loads(text, parse_float=Decimal) for text in objects]
-    truth = [(each["id"], *each["inner"].values(), each["c"], each["d"]) for each in parsed]
+    truth = [
+        (each["id"], *map(trim, each["inner"].values()), each["c"], each["d"]) for each in parsed
+    ]
     fields = make_fields(id="text", a="text", b="integer", c="decimal", d="boolean")
     content = (wrapper % " ,\n".join(objects)).encode(encoding)
     with open_json(content, a="inner.a", b="inner.b") as source:

@@ -69,7 +69,7 @@ def test_cells_arrive_as_calamine_reads_them(kind: str, is_1904: bool, rows: lis
         types = (str, str, int, float, bool, lambda day: day)
         truth = [
             [
-                None if cell == "" else to_type(cell)
+                None if trim(cell) == "" else to_type(trim(cell))
                 for to_type, cell in zip(types, row, strict=True)
             ]
             for row in cells

@@ -257,3 +257,13 @@ def test_rare_form_is_found_although_the_sample_misses_a_frequent_one(
         source.scan_identifiers(PLATE)
         with pytest.raises(SourceDataError, match="resembles"):
             look_up(source, PLATE, "CD-5")
+
+
+@pytest.mark.parametrize("cells", [["2005", "2006", "01001", "10002", "10003"], ["2005", "10002"]])
+def test_local_number_that_has_lost_its_zeros_fails_its_lookup(
+    location: Path | str, cells: list[str]
+) -> None:
+    with store(location, "varchar(30)", cells) as source:
+        source.scan_identifiers(PLATE)
+        with pytest.raises(SourceDataError, match="resembles"):
+            look_up(source, PLATE, "02005")

@@ -134,8 +134,7 @@ def test_sql_server_gets_no_more_parameters_than_it_accepts(connect: Connect) ->
 def test_sql_server_compares_the_column_as_stored(connect: Connect, declared: Any) -> None:
     source, server = connect("mssql+pyodbc", declared)
     assert look_up(source, CODE, "000001000") == (("000001000",),)
-    spellings = ", ".join(f"CAST(:value_0_{index} AS VARCHAR(255))" for index in (0, 1))
-    assert server.text.endswith(f"WHERE debts.code IN ({spellings})")
+    assert server.text.endswith("WHERE debts.code IN (CAST(:value_0_0 AS VARCHAR(255)))")
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from support.json_api import serve
 from support.workbooks import open_workbook
 
 from contracts.catalogue import QueryRefused, SourceField
-from node.gateway.sources.base import Notations, SourceDataError
+from node.gateway.sources.base import Notations
 
 PERSON = SourceField("person", "text", "resident", ("[0-9]{4}", "[1-9][0-9]{17}"))
 PATIENT = SourceField("person", "text", "local")
@@ -46,10 +46,8 @@ def test_number_whose_zeros_cannot_be_restored_is_refused(tmp_path: Path) -> Non
 
 
 def test_sheet_may_keep_leading_zeros_as_text_among_numbers(tmp_path: Path) -> None:
-    source = open_workbook(tmp_path, [["person"], [7], [9], ["007"], ["008"]])
-    with pytest.raises(SourceDataError, match="resembles"):  # 7 may have lost its zeros
-        serve(source, [PATIENT], person="007")
-    assert serve(source, [PATIENT], person="008") == [("008",)]
+    source = open_workbook(tmp_path, [["person"], [7], ["007"]])
+    assert serve(source, [PATIENT], person="007") == [("007",)]
     assert serve(source, [PATIENT], person="7") == [("7",)]
 
 
