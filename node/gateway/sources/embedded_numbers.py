@@ -38,13 +38,13 @@ _END = r"(?![0-9A-Za-z%€元]|[-./_@][0-9A-Za-z])"
 
 
 def has_candidate(number_format: NumberFormat, text: str) -> bool:
-    """Return whether any part of a text has the shape of a resident number. This is fast."""
+    """Return whether any part of a string has the shape of a resident number. This is fast."""
     number, _ = _compile(number_format)
     return number.search(unicodedata.normalize("NFKC", text)) is not None
 
 
 def find_numbers(number_format: NumberFormat, text: str) -> set[str]:
-    """Return the resident numbers in a text as they are written. Each may lack one leading zero."""
+    """Return the resident numbers in a string as written. Each may lack one leading zero."""
     if not has_candidate(number_format, text):
         return set()
     number, group = _compile(number_format)

@@ -122,7 +122,7 @@ def _mentions_only_subjects(
 
 
 def is_number(number_format: NumberFormat, text: str) -> bool:
-    """Return whether a text is a resident number.
+    """Return whether a string is a resident number.
 
     Any small integer can be padded to one, so it may lack only one zero.
     """
