@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import time
+from datetime import datetime
 from pathlib import Path
 from typing import Any, get_args
 from unittest.mock import Mock
@@ -539,7 +540,8 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
                 "uncovered": [],
             }
             period = (await client.get("/v2/usagePeriod")).json()
-            assert period["periodStart"] < usage["logtime"]
+            start = datetime.fromisoformat(period["periodStart"])
+            assert start < datetime.fromisoformat(usage["logtime"])
             assert (await client.get("/v2/heartbeat")).json()["status"] == "OK"
             body = {"id_token": id_tokens.token(ADA)}
             shown = (await client.post("/v1/my-data/access-log", json=body)).json()
