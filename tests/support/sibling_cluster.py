@@ -11,6 +11,7 @@ from ledger.genesis import Setting
 from node.admin.dev import _PEOPLE, _set_up_sample_grant
 from node.admin.server.wiring import run_node
 from node.config import load_config
+from node.replication.peers import RpcError
 from node.web.handlers.context import DepartmentContext
 from support import event_loop
 from support.cluster import Cluster
@@ -48,19 +49,20 @@ class Siblings:
         return Pair(self[provider], self[DESK], self.grant_id)
 
     async def start(self, *names: str) -> None:
-        """Start nodes, and wait until they have caught up and all nodes reach each other."""
+        """Start nodes, and wait until all have caught up, connected and compared their files."""
         for name in names:
             stack, config = AsyncExitStack(), load_config(self.cluster[name].folder / "node.toml")
             self._running[name] = await stack.enter_async_context(run_node(config)), stack
-        nodes = [department.node for department, _ in self._running.values()]
-        node_ids = [node.identity.node_id for node in nodes]
-        for node in nodes:
+        node_ids = [department.node.identity.node_id for department, _ in self._running.values()]
+        for department, _ in self._running.values():
+            node = department.node
             assert node.network is not None
             while (
                 not await node.certified_barrier(timeout_s=1)
                 or node.cut_off_reason
                 or not all(map(node.network.is_responsive, node_ids))
                 or not all(node.peer_monitor.get_health(each).is_ready for each in node_ids)
+                or _is_comparing_files(department)
             ):
                 await asyncio.sleep(0.02)
 
@@ -76,6 +78,15 @@ class Siblings:
         """Accept connections at a stopped node's address, and never respond."""
         with socket.create_server((self.cluster[name].host, self.cluster[name].rpc_port)):
             yield
+
+
+def _is_comparing_files(department: DepartmentContext) -> bool:
+    """Return True while a node that has just started leaves lookups to its sibling."""
+    try:
+        department.provider._check_edition("residents")
+    except RpcError as error:
+        return error.code == "not-ready"
+    return False
 
 
 def run(folder: Path, scenario: Callable[[Siblings], Awaitable[None]], *settings: Setting) -> None:

@@ -167,7 +167,8 @@ def test_lookup_is_repeated_if_a_sibling_replaces_the_key_meanwhile(
         async def get_replaced_key(keys: TagKeys, grant: Grant) -> TagKey:
             monkeypatch.undo()
             key = await get_or_create(keys, grant)
-            await keys._start_epoch(grant.grant_id, key.epoch + 1, key.period)
+            [sibling] = {nodes[name].provider.tag_keys for name in (FIRST, SECOND)} - {keys}
+            await sibling._start_epoch(grant.grant_id, key.epoch + 1, key.period)
             return key
 
         monkeypatch.setattr(TagKeys, "get_or_create", get_replaced_key)
