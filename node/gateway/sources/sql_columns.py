@@ -347,10 +347,15 @@ def is_numeric(dialect: str, column: Column) -> bool:
 
 
 def can_hold_identifiers(dialect: str, column: Column, kind: ColumnKind) -> bool:
-    """Return False for 32-bit floats, and for PostgreSQL's bytes, which it compares as hex."""
+    """Return False for the types in which a lookup could miss a row that the database finds.
+
+    32-bit floats round, PostgreSQL compares bytes as hex, and an address has several spellings.
+    """
     if dialect == "postgresql":
-        return column.native not in ("REAL", "BYTEA")
-    return not column.native.startswith("float") if dialect == "mysql" else kind != "single"
+        return column.native not in ("REAL", "BYTEA", "INET", "CIDR", "MACADDR", "MACADDR8")
+    if dialect == "mysql":
+        return not column.native.startswith(("float", "inet"))
+    return kind != "single"
 
 
 def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str | None:

@@ -136,6 +136,19 @@ def test_column_that_rounds_identifiers_is_refused(database: Database) -> None:
             assert "cannot hold identifiers exactly" in source.sample([CODE])["v"].message
 
 
+def test_address_in_another_spelling_is_not_nobody(database: Database) -> None:
+    mac, ip = "08-00-2B-01-02-03", "2001:DB8:0::1"
+    addresses = {
+        "postgresql": {"macaddr": mac, "macaddr8": mac, "inet": ip, "cidr": ip},
+        "mariadb": {"inet4": "010.0.0.1", "inet6": ip},
+    }
+    for declared, address in addresses.get(database.kind, {"varchar(40)": ip}).items():
+        table = database.create_table(declared, f"'{address}'")
+        assert database.select_ids(table, address) == [0]
+        assert_agrees_or_fails(database, table, address)
+        assert_agrees_or_fails(database, f"{table}_view", address)
+
+
 NULL_CASES = pytest.mark.parametrize(
     ("kind", "declared", "value", "other", "placeholder"),
     [
