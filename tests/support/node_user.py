@@ -36,7 +36,7 @@ def call_in_child(function: Callable[[], Value]) -> Value:
             sender.send(error)
 
     child = context.Process(target=call)
-    with sender, warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+    with sender, warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # noqa: TID251
         child.start()  # warns if earlier tests have left idle threads
     try:
         with receiver:

@@ -23,6 +23,9 @@ from node.gateway.sources.charsets import Charset
 from node.gateway.sources.coercion import UnconvertibleText
 from node.gateway.sources.subject_fields import ZeroFilled
 
+# SQLAlchemy warns when it reflects a type that it does not know.
+warnings.filterwarnings("ignore", category=exc.SAWarning, module=__name__)
+
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
     "long", "uuid", "zerofilled", "non_unicode", "bit", "bits_or_year", "other",
@@ -242,11 +245,9 @@ def _list_tables(dialect: str, connection: sqlalchemy.Connection, schema: str | 
 def _reflect_other_table(
     dialect: str, connection: sqlalchemy.Connection, name: str, schema: str | None
 ) -> Table:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
-        inspector = sqlalchemy.inspect(connection)
-        reflected = {each["name"]: each["type"] for each in inspector.get_columns(name, schema)}
-        key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
+    inspector = sqlalchemy.inspect(connection)
+    reflected = {each["name"]: each["type"] for each in inspector.get_columns(name, schema)}
+    key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
     kinds, by_column, columns = {}, {}, []
     for column, declared in reflected.items():
         kinds[column] = classify_type(dialect, declared)
