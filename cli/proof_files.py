@@ -1,10 +1,12 @@
 """The options and file handling that the commands for proofs share."""
 
+import os
 from pathlib import Path
 
 import click
 
 from cli import contexts
+from cli.files import choose_mode
 from cli.output import CommandError, Output, console
 from common.click_types import ExistingFile
 from ledger.errors import LedgerError, NewerVersion
@@ -25,15 +27,16 @@ VotersOption = click.option(
 )
 
 
-def write_new_file(path: Path, data: bytes) -> None:
-    """Create a file, removing it again if the write fails.
+def write_new_file(path: Path, data: bytes, *, is_public: bool = False) -> None:
+    """Create a file with the permissions of `choose_mode`, and remove it if the write fails.
 
     Raises:
         CommandError: The file exists or cannot be written.
     """
     is_created = False
     try:
-        with path.open("xb") as file:
+        mode = choose_mode(path, is_public=is_public)
+        with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
             is_created = True
             file.write(data)
     except OSError as error:

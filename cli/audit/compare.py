@@ -332,5 +332,9 @@ def _blame(
         anchors = [*anchors, *filter(None, map(read_head_anchor, stores))]
     if path is not None:
         for number, data in enumerate(files, 1):
-            write_new_file(path if number == 1 else path.with_stem(f"{path.stem}-{number}"), data)
+            write_new_file(
+                path if number == 1 else path.with_stem(f"{path.stem}-{number}"),
+                data,
+                is_public=True,
+            )
     return [check_evidence(data, genesis).confirm(anchors) for data in files]

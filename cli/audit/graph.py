@@ -76,7 +76,7 @@ def draw(path: Path, mirror_path: Path, output: Output) -> None:
             data = json.dumps(about | node_link, ensure_ascii=False, indent=1).encode()
         case _:
             raise click.UsageError(f"{path}: write .svg, .graphml or .json")
-    write_new_file(path, data)
+    write_new_file(path, data, is_public=True)
     result = {"file": path, "verified": status_json(mirror.status)}
     output.result(result, lambda: console.print(f"{path}: {note}"))
 

@@ -154,7 +154,7 @@ def prove(
     if len(proofs) > 1:
         _report_repeated_id(path, proofs)
     [data] = proofs
-    write_new_file(path, data)
+    write_new_file(path, data, is_public=kind != "bundle")
     output.result(
         {"file": path, "size_bytes": len(data), "height": height, "time_ms": time_ms},
         lambda: console.print(

@@ -74,7 +74,10 @@ def report(
             raise click.UsageError("--to must be later than --from, and between 1970 and 9998")
         content = CouncilReport(mirror, from_ms=from_ms, to_ms=to_ms, zone=zone, language=language)
     workbook_path = path.with_suffix(".xlsx")
-    with open_output_file(path) as page, open_output_file(workbook_path) as workbook:
+    with (
+        open_output_file(path, is_public=True) as page,
+        open_output_file(workbook_path, is_public=True) as workbook,
+    ):
         page.write(content.render_html().encode())
         workbook.write(content.render_workbook())
     files = {"html": str(path), "workbook": str(workbook_path)}

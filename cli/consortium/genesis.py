@@ -122,7 +122,7 @@ def assemble(
         )
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None
-    write_new_file(output_path, file.to_json())
+    write_new_file(output_path, file.to_json(), is_public=True)
     output.result(_summarize_file(output_path, file), lambda: _print_assembled(output_path, file))
 
 
@@ -318,7 +318,7 @@ def _store_successor(path: Path, file: GenesisFile) -> GenesisFile:
             file = file.merged_with_stored(stored, str(path))
         except LedgerError as error:
             raise CommandError(str(error), error.remedy) from None
-    with open_output_file(path) as destination:
+    with open_output_file(path, is_public=True) as destination:
         destination.write(file.to_json())
     return file
 
@@ -346,7 +346,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
         merged = first.merged(files[1:])
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None
-    with open_output_file(output_path) as destination:
+    with open_output_file(output_path, is_public=True) as destination:
         destination.write(merged.to_json())
     return merged
 
@@ -438,7 +438,7 @@ def invite(url: str, token: str | None, output_path: Path, output: Output) -> No
     genesis = parse_genesis_file(client.request("GET", "/verify/genesis.json").content)
     invitation = Invitation(genesis, client.request("GET", "/verify/voters.json").content)
     confirm_source(url, genesis, invitation.voters)
-    write_new_file(output_path, invitation.to_json())
+    write_new_file(output_path, invitation.to_json(), is_public=True)
     values = {"file": output_path, "fingerprint": invitation.fingerprint}
     output.result(values, lambda: print_fields("invitation", values))
     output.note(

@@ -35,10 +35,11 @@ class Download:
 
     def __enter__(self) -> Self:
         with self._convert_errors():
-            mode = self._target.stat().st_mode if self._target.exists() else stat.S_IFREG | 0o666
+            mode = self._target.stat().st_mode if self._target.exists() else stat.S_IFREG | 0o600
             if not stat.S_ISREG(mode):
                 raise OSError("it is not a regular file")
-            # The new file is never more widely readable than the one that it replaces.
+            if mode & stat.S_IRWXO:  # Only a file that was opened to a group alone keeps its mode.
+                mode = 0o600
             self._file = open(
                 self._path, "xb", opener=lambda path, flags: os.open(path, flags, mode & 0o777)
             )
