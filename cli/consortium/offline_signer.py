@@ -13,6 +13,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+import click
 import msgspec
 
 from cli.client import Client
@@ -56,6 +57,7 @@ def sign_record(
         CommandError: The key belongs to no department, or the request is invalid.
     """
     from node.ownership import become_owner  # slow to import
+    from node.replication.credentials import public_text
 
     [keys] = become_owner(keys)
     signer = LocalRecordKey(keys)
@@ -72,7 +74,13 @@ def sign_record(
             "If the department has not been admitted yet, wait for the vote: `concordat "
             "consortium status`. If it is a member, pass the key directory that it enrolled with.",
         )
-    kind, content = _request_to_record(path, body or {})
+    kind, typed = _request_to_record(path, body or {})
+    patterns = tuple((consortium["resident_number"] or {}).get("patterns", ()))
+    content = public_text.mask_body(patterns, kind, typed)
+    if (number_error := public_text.find_number_error(patterns, content)) is not None:
+        raise CommandError(number_error, "Nothing was signed. Correct the text.")
+    if content != typed:
+        click.echo(f"warning: {public_text.MASKED_WARNING}", err=True)
     clock_ms = time.time_ns() // 1_000_000
     # Ledger time can be ahead. The cap keeps a node from obtaining a record for much later use.
     now_ms = min(max(clock_ms, consortium["time_ms"]), clock_ms + CLOCK_JUMP_MS_MAX)

@@ -14,7 +14,7 @@ class Caller:
     """A new token of a department, and requests with it."""
 
     def __init__(self, department: DepartmentContext, role: Role, **restrictions: Any) -> None:
-        self.name = f"{role}-{secrets.token_hex(4)}"
+        self.name = f"{role}-{secrets.token_hex(3)}"
         self.secret = department.tokens.add(
             name=self.name, role=role, expires_at_ms=2**50, **restrictions
         )

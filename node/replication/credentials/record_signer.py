@@ -10,13 +10,15 @@ records with the same nonce, and the contracts accept only one of them.
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import NamedTuple
 
 import msgspec
 from cachetools import FIFOCache
 
+from common.typed_numbers import mask_numbers
+from contracts.resident_number import get_patterns
 from contracts.state import setting_key
 from ledger import store_keys
 from ledger.attachments import attach_document, attach_items
@@ -25,6 +27,7 @@ from ledger.records import Record, RecordHeader, assemble_record, parse_leaf
 from ledger.statements import record_statement
 from ledger.store_keys import read_leaf
 from node.replication.credentials.identity import Identity
+from node.replication.credentials.public_text import mask_body
 from node.replication.replica.ports import Clock, StoreReader
 
 CACHE_ENTRIES_MAX = 10_000
@@ -75,6 +78,13 @@ class _CachedRecord(NamedTuple):
     record: Record
 
 
+class _State(NamedTuple):
+    store: StoreReader
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.store.get(store_keys.state_key(key))
+
+
 def _cache_cost(entry: _CachedRecord) -> int:
     # The minimum cost makes the byte limit bound the number of entries as well.
     return max(len(entry.record.attached or b""), CACHE_BYTES_MAX // CACHE_ENTRIES_MAX)
@@ -116,7 +126,7 @@ class RecordSigner:
     def build(
         self, unsigned: UnsignedRecord, *, idempotency: tuple[str, str] | None = None
     ) -> Record:
-        """Build a signed record.
+        """Build a signed record, with the content that `mask` returns.
 
         Args:
             idempotency: The token name and idempotency key. With None, every call builds a new
@@ -126,6 +136,7 @@ class RecordSigner:
             IdempotencyKeyReused: The key was used before with different content.
             Malformed: The record is too large.
         """
+        unsigned = self.mask(unsigned)
         if idempotency is None:
             # As in UUIDv7 (RFC 9562), the time comes first. A long ledger then looks up and stores
             # each nonce next to the previous one, instead of in a random place on the disk.
@@ -148,6 +159,17 @@ class RecordSigner:
         record = self._sign(unsigned, nonce)
         self._cache[nonce] = _CachedRecord(content_digest, record)
         return record
+
+    def mask(self, unsigned: UnsignedRecord) -> UnsignedRecord:
+        """Mask resident numbers in the actor's name, and in a record that must not wait."""
+        if unsigned.items and unsigned.actor.isalpha():
+            return unsigned  # This node's receipts have no typed text, so save them the read.
+        patterns = get_patterns(_State(self._store))
+        return replace(
+            unsigned,
+            actor=mask_numbers(patterns, unsigned.actor),
+            body=mask_body(patterns, unsigned.kind, unsigned.body),
+        )
 
     def renew(self, record: Record) -> Record:
         """Re-sign a record for this ledger, with the same nonce and a new validity period."""

@@ -10,6 +10,7 @@ from ledger.codec import text_error
 from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
+from node.web.handlers.public_text import check_public_text
 from node.web.handlers.submit import WriteOptions, write
 from node.web.tokens import Token
 
@@ -43,9 +44,10 @@ async def log_data_access(
     error = text_error(reason)
     if error is not None:
         raise Problem("invalid-request", f"reason: {error}")
-    if await in_thread(_contains_secret, reason, secret, executor=REQUEST_POOL):
-        reason = ""
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
+    check_public_text(department, body)  # first, so that a refusal does not depend on `secret`
+    if await in_thread(_contains_secret, reason, secret, executor=REQUEST_POOL):
+        body = AdminEvent(act, body.about, "")
     options = WriteOptions(wait="certified", dry_run=False, key=None)
     try:
         await write(department, token, options, kind="node.admin-event", body=body)

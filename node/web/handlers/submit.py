@@ -16,6 +16,7 @@ from ledger.errors import Malformed
 from ledger.records import OFFLINE_ACTOR, RECORD_BYTES_MAX, Record, parse_record
 from node.errors import Unavailable
 from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS
+from node.replication.credentials.public_text import MASKED_WARNING
 from node.replication.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.replication.replica import ports
 from node.replication.runtime.node import OutcomeUnknown, Wait
@@ -26,6 +27,7 @@ from node.web.handlers.grant_warnings import list_record_warnings
 from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import check_action
+from node.web.handlers.public_text import check_public_text, check_signed_text
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.scope import check_write_scope
 from node.web.tokens import Token, principal_key
@@ -99,6 +101,8 @@ async def _build_and_submit(
 ) -> WriteResult | DryRunResult:
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
+    masked = department.signer.mask(draft).body
+    check_public_text(department, masked, document=draft.document)
     await department.signer.identity.wait_for_record_key()
     try:
         record = department.signer.build(draft, idempotency=idempotency)
@@ -112,13 +116,16 @@ async def _build_and_submit(
         raise Problem("invalid-request", invalid_text)
     await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
     try:
-        return await submit(
+        result = await submit(
             department, record, draft.actor, wait=options.wait, dry_run=options.dry_run
         )
     except Problem as problem:
         if problem.code in TRANSIENT_REJECTIONS:  # this node dated and signed it, not the caller
             problem.kind = "internal-error"
         raise
+    if masked != draft.body:
+        result.warnings.append(MASKED_WARNING)
+    return result
 
 
 async def submit_signed(
@@ -149,6 +156,7 @@ async def submit_signed(
         token, is_stated=not is_sender and actor != OFFLINE_ACTOR, carrier="the record's actor"
     )
     await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
+    check_signed_text(department, record)
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 

@@ -16,6 +16,7 @@ from common.i18n import N_
 from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
 from contracts.state import View
 from ledger.codec import Format
+from node.replication.credentials.record_signer import UnsignedRecord
 from node.web.console.confirmation import require_confirmation
 from node.web.console.field_labels import load_description
 from node.web.console.page_context import PageContext, invalid_form
@@ -30,6 +31,7 @@ from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
+from node.web.handlers.public_text import check_public_text
 from node.web.handlers.scope import get_visible_grant
 from node.web.handlers.submit import WriteOptions, write
 
@@ -180,7 +182,9 @@ async def _approve(ctx: PageContext, grant: Grant, version: int) -> None:
 
 
 def check_record(ctx: PageContext, kind: str, body: Format) -> None:
-    """Raise Problem if the contracts would refuse a record, so that nobody confirms it. Blocks."""
+    """Raise Problem if a record would be refused, so that nobody confirms it. Blocks."""
+    masked = ctx.department.signer.mask(UnsignedRecord(kind, body, ctx.token.name))
+    check_public_text(ctx.department, masked.body)
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
         refusal = find_dry_run_refusal(ctx.department, view, kind, body, now_ms=now_ms)

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from cli.consortium.proposals import _summarize_action
 from cli.main import main
+from ledger.signatures import Signer
 
 HEALTH, FISHERIES = "a" * 64, "ab" + "c" * 62
 PROPOSAL, OTHER = "5b88423e" + "0" * 56, "5b88423f" + "0" * 56
@@ -108,7 +109,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        self.server.written.append((self.path, json.loads(body) if body else None))
+        content = json.loads(body) if body else None
+        if self.headers["Transfer-Encoding"] == "chunked":  # a signed record, in one chunk
+            content = self.rfile.read(int(self.rfile.readline(), 16) + len(b"\r\n0\r\n\r\n"))
+        self.server.written.append((self.path, content))
         self._answer({"record_id": WRITTEN, "height": 7, "leaf_index": 9, "certified": True})
 
     def log_message(self, *_: Any) -> None:
@@ -203,6 +207,25 @@ def test_key_unknown_to_ledger_is_reported_as_awaiting_admission(
     )
     assert done.exit_code == 3 and "has not been admitted yet" in done.output
     assert node.written == []
+
+
+def test_resident_number_is_never_signed_offline(node: Node, tmp_path: Path) -> None:
+    (tmp_path / "record.key").write_text("7" * 64)
+    (tmp_path / "record.key").chmod(0o600)
+    key = Signer(bytes.fromhex("7" * 64)).public_key.hex()
+    node.answers["/v1/consortium"] = CONSORTIUM | {
+        "departments": [each | {"record_keys": [key]} for each in CONSORTIUM["departments"]],
+        "resident_number": {"title": "BSN", "patterns": ["[0-9]{9}"], "translations": {}},
+        "settings": {"record-window-ms": 60_000},
+        "time_ms": 0,
+        "ledger_id": "a" * 64,
+    }
+    options = ("health", "--reason", "complaint of 1234.56.782", "--keys", str(tmp_path))
+    told = run_command(node, "propose", "resume-department", *options, code=3)
+    assert "resident number" in told and node.written == []
+    assert "masked" in run_command(node, "propose", "suspend-department", *options)
+    [(_, record)] = node.written
+    assert b"complaint of ***********" in record
 
 
 @pytest.mark.parametrize("name", ["admit-department", "admit-node"])

@@ -1,0 +1,83 @@
+"""Finds resident numbers in prose, however a person groups or labels them.
+
+A number on the ledger can never be erased, so whatever has a number's shape counts as one. The
+writer can say otherwise, with `+` before a telephone number or `ref:` before any other.
+"""
+
+import re
+import unicodedata
+from functools import lru_cache
+
+from contracts.resident_number import parse_pattern
+
+_CACHE_SIZE = 16
+
+_SEPARATOR = "[-./_ ]?"
+_BOUNDARY = r"(?!(?<=\d)\d|(?<=[a-z])[a-z])"
+_OTHER_VALUES = re.compile(
+    r"""
+      (?<![\d./-]) (?:
+          (?:19|20)\d\d ([-./]) [01]?\d \1 [0-3]?\d  # a date
+        | [0-3]?\d ([-./]) [0-3]?\d \2 (?:19|20)\d\d
+      ) (?![-./]?\d)
+    | (?<![\d+]) \+ [1-9] (?:[-.\ ()]{0,2}\d){7,14}? (?![-.\ ()]{0,2}\d)  # E.164
+    | \b [0-9a-f]{8} (?:-[0-9a-f]{4}){3} -[0-9a-f]{12} \b  # a UUID
+    | \b (?=\d*+[a-f]) [0-9a-f]{16,} \b  # the ID of a grant, a record or a key
+    | \b person-[0-9a-f]{12} \b  # a pseudonym
+    """,
+    re.VERBOSE | re.ASCII,
+)
+_COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?!\d)"
+_MARKED = re.compile(r"\bref:[0-9A-Za-z]++(?:[-./_][0-9A-Za-z]++)*+", re.ASCII)
+
+
+def find_numbers(patterns: tuple[str, ...], text: str) -> dict[tuple[int, int], str]:
+    """Return the letters and digits of each resident number in a string, by its span."""
+    if not patterns:
+        return {}
+    text = text if text.isascii() else "".join(map(_to_ascii, text))
+    text = _OTHER_VALUES.sub(lambda match: "," * len(match[0]), text)
+    return {
+        match.span(1): "".join(filter(str.isalnum, match[1])).upper()
+        for match in _compile(patterns).finditer(text)
+    }
+
+
+def find_marked_numbers(patterns: tuple[str, ...], text: str) -> set[str]:
+    """Return what `find_numbers` finds directly after `ref:`."""
+    marked = ",".join(_MARKED.findall(text))
+    return set(find_numbers(patterns, marked).values())
+
+
+def mask_numbers(patterns: tuple[str, ...], text: str) -> str:
+    """Overwrite the numbers that `ref:` does not mark with asterisks. The length stays the same."""
+    marked = find_marked_numbers(patterns, text)
+    for (start, end), number in find_numbers(patterns, text).items():
+        if number not in marked:
+            text = text[:start] + "*" * (end - start) + text[end:]
+    return text
+
+
+def _to_ascii(character: str) -> str:
+    """Return one character: a plain digit, letter, hyphen or space in place of its variants."""
+    if character.isdecimal():
+        return str(int(character))
+    category = unicodedata.category(character)
+    plain = {"Pd": "-", "Zs": " ", "Cf": " "}.get(category)
+    return plain or unicodedata.normalize("NFKC", character)[0]
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    """Return an expression whose matches may overlap, so that no number hides part of another."""
+    shapes = []
+    for positions in sorted(map(parse_pattern, patterns), key=len, reverse=True):
+        classes = [
+            f"[{re.escape(each)}]" + ("" if any(map(str.isalnum, each)) else "?")
+            for each in positions
+        ]
+        shapes.append(_SEPARATOR.join(classes))
+        if all("0" in each for each in positions):  # A spreadsheet drops a leading zero.
+            shapes.append(f"(?!{_COMPACT_DATE})" + "".join(classes[1:]))
+    number = rf"(?=[0-9a-z]){_BOUNDARY}(?=({'|'.join(shapes)}){_BOUNDARY})"
+    return re.compile(number, re.IGNORECASE | re.ASCII)
