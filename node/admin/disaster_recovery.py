@@ -5,13 +5,15 @@ node calls `migrate`. The rules are in `contracts.successor_ledger`.
 
 A node migrates by replaying its own blocks into a new store, up to the block that the new genesis
 references. Uncertified blocks are thereby dropped, and no state is taken on trust. The old store is
-kept as evidence.
+kept as evidence, and what has ended in it is ended again (`node.admin.lost_endings`).
 """
 
 from collections.abc import Sequence
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from shutil import rmtree
+from typing import NamedTuple
 
 from audit.sources.loader import open_ledger
 from audit.verify.segment_reader import audit_segments
@@ -48,6 +50,7 @@ from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.types import Height, NodeId
 from node.admin.init import enrol
+from node.admin.lost_endings import Ending, LostEndings, write_to_journal
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import admission_proposal, find_department_and_address, move_aside
 from node.config import Config, load_hosted_config
@@ -239,19 +242,27 @@ def sign_with_recovery_key(file: GenesisFile, key: RecoveryKey) -> tuple[str, Ge
     )
 
 
+class Migration(NamedTuple):
+    """What a migration did.
+
+    Attributes:
+        set_aside: The old store, and any data derived from blocks that the successor lacks.
+        carried_over: What the node submits again once it starts.
+    """
+
+    set_aside: tuple[Path, ...]
+    carried_over: list[Ending]
+
+
 def migrate(
     config: Config, genesis: GenesisFile, *, source: str | None = None, token: str | None = None
-) -> tuple[Path, ...]:
+) -> Migration:
     """Migrate this stopped node to the successor ledger. An interrupted migration is resumed.
 
     Args:
         source: A copy of the old ledger, or the URL of a node that has it. Defaults to this node's
             own store.
         token: An auditor's token for that URL.
-
-    Returns:
-        The paths moved aside: the old store, and any data derived from blocks that the successor
-            does not include.
 
     Raises:
         NodeError: The genesis belongs to another ledger, or a store is unusable.
@@ -271,6 +282,7 @@ def migrate(
     ]
     staging, suffix = _staging_path(data), _get_suffix(genesis)
     set_aside: tuple[Path, ...] = ()
+    carried_over: list[Ending] = []
     if not _contains_ledger(data, genesis):
         if not _contains_ledger(staging, genesis):
             if source is not None:
@@ -284,6 +296,8 @@ def migrate(
             else:
                 with closing(LedgerStore(data)) as store:
                     _build_successor_store(staging, store, genesis)
+        if data.exists():
+            carried_over = _carry_over_endings(config, configs, genesis)
         if _may_have_dropped_blocks(data, genesis):
             for department_config in configs:
                 set_aside += _set_aside_derived_data(
@@ -297,7 +311,7 @@ def migrate(
         staging.rename(data)
     for department_config in configs:
         write_atomically(department_config.path(department_config.node.genesis), genesis.to_json())
-    return set_aside
+    return Migration(set_aside, carried_over)
 
 
 def list_orphaned_records(config: Config, genesis: GenesisFile) -> tuple[OrphanedRecord, ...]:
@@ -349,6 +363,29 @@ def _build_successor_store(directory: Path, source: KeyValueReader, genesis: Gen
         replayer.start_successor(genesis)
     finally:
         replayer.store.close()
+
+
+def _carry_over_endings(
+    host: Config, departments: Sequence[Config], genesis: GenesisFile
+) -> list[Ending]:
+    """Compare the old store with the new one, and journal the endings that the new one lacks."""
+    data, carried_over = host.path(host.node.data), list[Ending]()
+    with closing(LedgerStore(data)) as store, closing(LedgerStore(_staging_path(data))) as staging:
+        old, new = LedgerView(store), LedgerView(staging)
+        # The node may have missed several successors.
+        fork_heights: dict[bytes | None, int] = {
+            predecessor.genesis_bytes: successor.genesis.height
+            for predecessor, successor in pairwise(genesis.lineage)
+        }
+        tip, fork_height = old.find_tip(), fork_heights.get(store.get(store_keys.GENESIS_MARK))
+        if tip is None or fork_height is None or tip.height <= fork_height:
+            return []
+        for config in departments:
+            lost = LostEndings(config.node.department, old=old, new=new, fork_height=fork_height)
+            endings = list(lost.find(is_hosted=config is not host))
+            write_to_journal(config, endings)
+            carried_over += endings
+    return carried_over
 
 
 def _may_have_dropped_blocks(data: Path, genesis: GenesisFile) -> bool:

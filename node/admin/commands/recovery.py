@@ -201,11 +201,18 @@ def _become_owner_with_source(
 def _migrate(config: Config, file: GenesisFile, source: str | None, token: str | None) -> None:
     from node.admin.disaster_recovery import migrate
 
-    set_aside = migrate(config, file, source=source, token=token)
+    set_aside, carried_over = migrate(config, file, source=source, token=token)
     click.echo(f"migrated:    this node continues from height {file.genesis.height}: start it")
     report(migrated=True, height=file.genesis.height, set_aside=set_aside)
     for old in set_aside:
         click.echo(f"set aside:   {old}  (keep it: it belongs to the old ledger)")
+    endings = [f"{each.kind} by {each.department}: {each.about}" for each in carried_over]
+    endings = list(dict.fromkeys(endings))
+    for ending in endings:
+        click.echo(f"carried:     {ending}")
+    if endings:
+        click.echo("             The node submits these, and until then releases nothing they end.")
+    report(carried_over=endings)
     _print_orphaned_records(config, file)
 
 
@@ -216,8 +223,15 @@ def _print_orphaned_records(config: Config, genesis: GenesisFile) -> None:
     counts = Counter((each.kind, each.department) for each in records)
     for (kind, department), count in sorted(counts.items()):
         click.echo(f"left behind: {kind} by {department}: {count}")
+    report(
+        left_behind=[
+            {"kind": kind, "department": department, "count": count}
+            for (kind, department), count in sorted(counts.items())
+        ]
+    )
     if counts:
         click.echo("             These records were certified, but the successor lacks them.")
+        click.echo("             Unless they are carried, they have no effect.")
         click.echo("             Tell their departments: see step 5 of the disaster recovery guide")
 
 

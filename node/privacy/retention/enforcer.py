@@ -113,6 +113,8 @@ class RetentionEnforcer:
         if not settled_ms:
             return RETRY_S
         statement = await in_thread(self._prepare_statement, settled_ms)
+        # After a disaster recovery, a legal hold may be waiting to be recorded again.
+        pending = dict(await in_thread(self._vault.revocation_journal.list_unfinished))
         async with self._sweep_lock:
             try:
                 expiries = await self._sweeper.sweep_periods(settled_ms)
@@ -130,6 +132,7 @@ class RetentionEnforcer:
             return interval_s  # it can record nothing, so the other party expires its grants
         if statement is not None and is_complete:
             await self._submit("retention.destroyed", [statement])
+        expiries = [each for each in expiries if each.grant_id not in pending]
         for start in range(0, len(expiries), BATCH_RECORDS):
             batch = expiries[start : start + BATCH_RECORDS]
             outcomes = await self._submit("retention.expire", batch)

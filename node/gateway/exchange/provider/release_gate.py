@@ -14,7 +14,8 @@ A chunk passes only if all of these conditions hold:
 2. At most `release-window-ms` have passed on the monotonic clock since the receipt was submitted.
    So a partitioned node, which cannot learn of a revocation, soon stops sending, and a restart
    closes every window.
-3. This node is not itself submitting a revocation or suspension of the grant.
+3. This node is not itself submitting a revocation or suspension of the grant, or the withdrawal of
+   one of the exchange's consents.
 4. The grant is valid according to this node's clock and its *executed* state, durable or not.
 5. By the same clock and state, none of the exchange's consents is withdrawn or has ended.
 
@@ -60,27 +61,27 @@ class GateContext:
 
 @dataclass(slots=True)
 class PendingRevocations:
-    """Grants whose revocation or suspension this node is submitting.
+    """Grants and consents, by id, whose end or suspension this node is submitting.
 
     Their releases stop at once, without waiting for the ledger. Several records can be pending for
-    one grant, so they are counted.
+    one id, so they are counted.
     """
 
     _counts: dict[bytes, int] = field(default_factory=dict)
 
-    def begin(self, grant_id: bytes) -> None:
+    def begin(self, blocked_id: bytes) -> None:
         """Register a record that is about to be submitted."""
-        self._counts[grant_id] = self._counts.get(grant_id, 0) + 1
+        self._counts[blocked_id] = self._counts.get(blocked_id, 0) + 1
 
-    def end(self, grant_id: bytes) -> None:
+    def end(self, blocked_id: bytes) -> None:
         """Unregister a record that was executed or rejected."""
-        remaining = self._counts.pop(grant_id, 1) - 1
+        remaining = self._counts.pop(blocked_id, 1) - 1
         if remaining > 0:
-            self._counts[grant_id] = remaining
+            self._counts[blocked_id] = remaining
 
-    def is_pending(self, grant_id: bytes) -> bool:
-        """Return True if a revocation or suspension of the grant is being submitted."""
-        return grant_id in self._counts
+    def is_pending(self, blocked_id: bytes) -> bool:
+        """Return True if the end or suspension of a grant or consent is being submitted."""
+        return blocked_id in self._counts
 
 
 @dataclass(slots=True)
@@ -140,6 +141,8 @@ class ReleaseGate:
             )
         if revocations.is_pending(self.grant_id):
             return RpcError(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
+        if any(map(revocations.is_pending, self.consents.ids)):
+            return RpcError("consent-required", "a consent is being withdrawn")
         current = get_grant(context.view, self.grant_id)
         assert current is not None, "the grant of a recorded receipt exists"
         refusal = find_grant_refusal(context.view, current, time_ms=context.now_ms)

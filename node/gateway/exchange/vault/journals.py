@@ -1,7 +1,7 @@
 """A provider's work in progress, which its node must settle after a restart."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -104,21 +104,32 @@ class WriteJournal:
 
 
 class RevocationJournal:
-    """Keeps the revocations and suspensions that this node is submitting."""
+    """Keeps the revocations, suspensions and other endings that this node is submitting.
+
+    Each record is stored with the id of the grant or consent whose releases it blocks.
+    """
 
     def __init__(self, storage: VaultStorage) -> None:
         self._storage = storage
 
-    def put(self, grant_id: bytes, record: Record) -> asyncio.Future[None]:
-        """Store a revocation or suspension until the ledger accepts or rejects it."""
-        return self._storage.writer.write({b"e" + record.record_id: grant_id + record.to_bytes()})
+    def put(self, blocked_id: bytes, record: Record) -> asyncio.Future[None]:
+        """Store a record until the ledger accepts or rejects it."""
+        return self._storage.writer.write(self._encode([(blocked_id, record)]))
+
+    def put_all(self, entries: Iterable[tuple[bytes, Record]]) -> None:
+        """Store several records in one write, while the node is stopped. Blocking."""
+        self._storage.store.write(self._encode(entries))
+
+    @staticmethod
+    def _encode(entries: Iterable[tuple[bytes, Record]]) -> dict[bytes, bytes]:
+        return {b"e" + each.record_id: blocked_id + each.to_bytes() for blocked_id, each in entries}
 
     def delete(self, record_id: bytes) -> None:
         """Delete a revocation that the ledger has accepted or rejected. Written lazily."""
         self._storage.writer.write_later({b"e" + record_id: None})
 
     def list_unfinished(self) -> list[tuple[bytes, Record]]:
-        """Return the pending revocations and suspensions, as grant id and record."""
-        return [
-            (value[:32], parse_record(value[32:])) for _, value in self._storage.store.scan(b"e")
-        ]
+        """Return the pending records, oldest first, each after the id that it blocks."""
+        values = (value for _, value in self._storage.store.scan(b"e"))
+        entries = [(value[:32], parse_record(value[32:])) for value in values]
+        return sorted(entries, key=lambda entry: entry[1].header.created_ms)
