@@ -39,12 +39,16 @@ Status = Literal[
     "ended",
     "replaced",
     "outdated",
+    "suspended",
     "needs-renewal",
 ]
 """A withdrawal is `withdrawing` until it is certified. A consent is `outdated` while its grant has
 further fields or another description, and `replaced` after a later consent or withdrawal. It is
-`needs-renewal` if a party could not recover or verify it, and `ended` once its portal or its issuer
-has been deregistered."""
+`needs-renewal` if a party could not recover or verify it. It is `suspended` while its grant allows
+no lookups but may again, and `ended` once the grant, its dataset or a party is gone for good."""
+
+REVOCABLE: tuple[Status, ...] = ("active", "suspended", "outdated", "replaced", "needs-renewal")
+"""The statuses in which a consent is worth withdrawing, because a node may still rely on it."""
 
 
 class SignedConsent(Format, frozen=True):
@@ -93,6 +97,7 @@ class ConsentEntry:
 
     Attributes:
         deregistered_ms: When its portal or issuer was deregistered, whatever its status, or None.
+        has_grant_ended: Whether it is `ended` because of its grant, the dataset or a department.
     """
 
     stored: StoredConsent
@@ -100,6 +105,7 @@ class ConsentEntry:
     grant: Grant
     status: Status
     deregistered_ms: int | None
+    has_grant_ended: bool = False
 
     @property
     def terms(self) -> ConsentTerms:

@@ -18,6 +18,7 @@ from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.privacy.consent.fetcher import ConsentFetcher, MissingConsents
 from node.privacy.consent.messages import (
     CONSENT_STORE_METHOD,
+    REVOCABLE,
     ConsentEntry,
     SignedConsent,
     StoredConsent,
@@ -137,7 +138,7 @@ class ConsentPortal:
         if entry.state.withdrawal_reason != "requested":
             for other_id, other in entries.items():
                 is_same_grant = other.terms.grant_id == entry.terms.grant_id
-                if is_same_grant and other.status in ("active", "replaced", "outdated"):
+                if is_same_grant and other.status in REVOCABLE:
                     ids_to_withdraw.append(other_id)
         ids_to_withdraw.append(consent_id)
         for each in ids_to_withdraw:

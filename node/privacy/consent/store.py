@@ -2,13 +2,20 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable
+from dataclasses import replace
 from weakref import WeakValueDictionary
 
 import msgspec
 
 from contracts.consents import Consent, get_consent, get_deregistered_ms
 from contracts.consortium import may_act_for
-from contracts.grants import Grant, get_grant
+from contracts.grants import (
+    Grant,
+    find_grant_refusal,
+    find_grant_usability_refusal,
+    get_grant,
+    has_ended,
+)
 from contracts.state import View
 from ledger.codec import encode
 from ledger.errors import Malformed
@@ -146,6 +153,14 @@ class ConsentStore:
 
     def evaluate(self, consents: Iterable[StoredConsent], grant: Grant) -> list[ConsentEntry]:
         """Determine the status of one person's consents to a grant. Omits the unrecorded ones."""
+        view, now_ms = self._node.executed_view(), self._node.ledger_clock.now_ms()
+        entries = self.evaluate_decisions(consents, grant)
+        return [_apply_grant_state(view, entry, now_ms) for entry in entries]
+
+    def evaluate_decisions(
+        self, consents: Iterable[StoredConsent], grant: Grant
+    ) -> list[ConsentEntry]:
+        """Like `evaluate`, as if the grant were valid. An exchange checks the grant by itself."""
         view = self._node.executed_view()
         now_ms = self._node.ledger_clock.now_ms()
         recorded = []
@@ -159,12 +174,14 @@ class ConsentStore:
         entries = []
         for stored, state in recorded:
             deregistered_ms = get_deregistered_ms(view, state)
-            has_ended = deregistered_ms is not None and deregistered_ms < stored.valid_until_ms
+            is_deregistered = (
+                deregistered_ms is not None and deregistered_ms < stored.valid_until_ms
+            )
             status: Status = "active" if stored.signed.terms.covers(grant) else "outdated"
             if state.withdrawn is not None and state.withdrawal_reason == "requested":
                 is_certified = state.withdrawn.height <= self._node.events.certified_height
                 status = "withdrawn" if is_certified else "withdrawing"
-            elif has_ended and not state.is_replaced:
+            elif is_deregistered and not state.is_replaced:
                 status = "ended"
             elif now_ms >= stored.valid_until_ms:
                 status = "expired"
@@ -256,6 +273,21 @@ def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:
 def names_other_scope(view: View, consent_id: bytes) -> bool:
     """Return True if a consent's id is also that of a grant."""
     return get_grant(view, consent_id) is not None
+
+
+def _apply_grant_state(view: View, entry: ConsentEntry, now_ms: int) -> ConsentEntry:
+    """Return the entry with the status that it has, given its grant, dataset and departments."""
+    grant = entry.grant
+    # An expired grant can be renewed, so only the other ways to end count here.
+    is_final = has_ended(view, grant, time_ms=grant.request.valid_from_ms)
+    if is_final and entry.status in ("active", "outdated", "needs-renewal"):
+        return replace(entry, status="ended", has_grant_ended=True)
+    if entry.status != "active":
+        return entry
+    refusal = find_grant_refusal(view, grant, time_ms=now_ms)
+    if refusal is None or refusal.code == "outside-hours":
+        refusal = find_grant_usability_refusal(view, grant, time_ms=now_ms)
+    return entry if refusal is None else replace(entry, status="suspended")
 
 
 def _replaces(stored: StoredConsent, state: Consent, earlier: Consent) -> bool:

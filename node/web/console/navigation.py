@@ -42,6 +42,7 @@ SECTIONS = (
         N_("Data protection"),
         {
             "/console/data-protection": N_("Access report"),
+            "/console/data-protection/consents": N_("Consents"),
             "/console/data-protection/processing": N_("Processing activities"),
             "/console/data-protection/retention": N_("Retention"),
         },

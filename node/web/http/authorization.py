@@ -67,6 +67,7 @@ Submitter = Annotated[Token, Depends(require_role("steward", "delegate", "operat
 Auditor = Annotated[Token, Depends(require_role("auditor", "steward"))]
 AppOrAuditor = Annotated[Token, Depends(require_role("app", "steward", "auditor"))]
 AuditorOrDpo = Annotated[Token, Depends(require_role("auditor", "steward", "dpo"))]
+Dpo = Annotated[Token, Depends(require_role("dpo"))]
 Operator = Annotated[Token, Depends(require_role("operator"))]
 
 

@@ -269,7 +269,7 @@ def test_role_reaches_all_its_pages_from_at_most_seven_sections(
         linked.update(page.locator("nav.tabs a").evaluate_all(read_paths))
     names = ["inbox", "overview", "grants", "catalogue", "alerts", "access-log"]
     names += ["exchange", "exchanges", "ledger", "consortium", "node", "data-protection"]
-    names += ["data-protection/processing", "data-protection/retention"]
+    names += ["data-protection/consents", "data-protection/processing", "data-protection/retention"]
     paths = [f"/console/{name}" for name in names]
     assert linked == {path for path in paths if page.request.get(path).status != 403}
 

@@ -4,6 +4,7 @@ Each copy or download submits the form again, and is logged on the ledger before
 """
 
 import re
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -30,7 +31,7 @@ from node.web.handlers.subject_accesses import find_subject_accesses, parse_numb
 REASON_LENGTH_MAX = 500
 
 
-class _NumberKind(NamedTuple):
+class NumberKind(NamedTuple):
     """The resident number with its patterns, or else a dataset's local subject field."""
 
     title: str
@@ -41,7 +42,7 @@ class _NumberKind(NamedTuple):
 
 class _ReportRequest(NamedTuple):
     identifiers: tuple[str, ...]
-    kind: _NumberKind
+    kind: NumberKind
     reason: str
     is_for_officer: bool
 
@@ -53,7 +54,7 @@ async def _handle_report(ctx: PageContext) -> PageResponse:
         return ctx.render("access_report_form.html", problem=None, kinds=kinds)
     try:
         request = _parse_form(ctx, kinds)
-        tagged = _parse_numbers(ctx, request)
+        tagged = parse_numbers(ctx, request.kind, request.identifiers)
         search = find_subject_accesses(
             ctx.department, ctx.token, tagged, request.reason, dataset=request.kind.dataset
         )
@@ -63,25 +64,25 @@ async def _handle_report(ctx: PageContext) -> PageResponse:
     return await run_sync(_render_report, ctx, request, found)
 
 
-def _list_number_kinds(ctx: PageContext) -> dict[str, _NumberKind]:
+def _list_number_kinds(ctx: PageContext) -> dict[str, NumberKind]:
     """Return the numbers by which the department can search, by their value in the form. Blocks."""
     kinds, language = {}, ctx.translator
     with open_snapshot(ctx.department) as view:
         if number := get_resident_number(view):
-            kinds[""] = _NumberKind(language.localize(number), patterns=number.patterns)
+            kinds[""] = NumberKind(language.localize(number), patterns=number.patterns)
         for dataset in view.datasets(ctx.department.name):
             name = f"{dataset.publisher}/{dataset.offer.name}"
             for field in (field for field, kind in dataset.subject_kinds if kind == "local"):
                 field_title = load_field_titles(view, name, language).get(field, field)
                 title = f"{language.localize(dataset)} ({dataset.offer.name}) · {field_title}"
-                kinds[f"{name}/{field}"] = _NumberKind(title, dataset=name, field=field)
+                kinds[f"{name}/{field}"] = NumberKind(title, dataset=name, field=field)
     return kinds
 
 
-def _parse_numbers(ctx: PageContext, request: _ReportRequest) -> list[str]:
+def parse_numbers(ctx: PageContext, kind: NumberKind, numbers: Sequence[str]) -> list[str]:
     """Return the numbers as they are tagged. Raises Problem if a resident number is malformed."""
-    kind, tagged = request.kind, []
-    for number in request.identifiers:
+    tagged: list[str] = []
+    for number in numbers:
         try:
             tagged.append(parse_number(ctx.department, number, kind.dataset, kind.field))
         except InvalidSearch:
@@ -95,8 +96,8 @@ def _parse_numbers(ctx: PageContext, request: _ReportRequest) -> list[str]:
     return tagged
 
 
-def _parse_form(ctx: PageContext, kinds: dict[str, _NumberKind]) -> _ReportRequest:
-    """Return what the form requests. Raises Problem."""
+def parse_person(ctx: PageContext) -> tuple[tuple[str, ...], str, dict[str, str]]:
+    """Return a form's identifiers, its reason, and an error message for each invalid field."""
     lines = str(ctx.form.get("identifiers", "")).splitlines()
     identifiers = tuple(dict.fromkeys(line.strip() for line in lines if line.strip()))
     reason = str(ctx.form.get("reason", "")).strip()
@@ -113,6 +114,12 @@ def _parse_form(ctx: PageContext, kinds: dict[str, _NumberKind]) -> _ReportReque
         )
     elif any(contains_identifier(reason, each) for each in parts):
         errors["reason"] = ctx._(N_("Remove the identifier. All departments can read the reason."))
+    return identifiers, reason, errors
+
+
+def _parse_form(ctx: PageContext, kinds: dict[str, NumberKind]) -> _ReportRequest:
+    """Return what the form requests. Raises Problem."""
+    identifiers, reason, errors = parse_person(ctx)
     kind = str(ctx.form.get("kind", ""))
     if kind not in kinds:
         errors["kind"] = ctx._(N_("Select the kind of number."))

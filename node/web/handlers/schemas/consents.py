@@ -7,6 +7,7 @@ from pydantic import BaseModel, Field
 from contracts.catalogue import FIELDS_MAX
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from node.privacy.consent.messages import Status
+from node.privacy.oidc.id_token import IDENTIFIER_LENGTH_MAX, IDENTIFIERS_MAX
 from node.web.handlers.schemas.sharing import Hex32, RequestModel
 
 Timestamp = Annotated[int, Field(ge=0, lt=2**53)]
@@ -70,9 +71,11 @@ class ConsentView(ConsentOffer):
         status: Only `active` allows lookups. `withdrawing` is not certified yet. `outdated`: the
             grant now has further fields or another description. `replaced`: she later gave or
             withdrew another consent to this grant. `needs-renewal`: a restored portal or provider
-            could not verify it, and has withdrawn it. `ended`: its portal or identity provider was
-            deregistered.
+            could not verify it, and has withdrawn it. `suspended`: its grant allows no lookups at
+            present, but may be resumed or renewed. `ended`: its grant or dataset has ended for
+            good, a department was retired, or its portal or identity provider was deregistered.
         valid_until_ms: Earlier than in the terms if a representation ends before them.
+        withdrawn_by: The department that recorded the withdrawal: its portal or the provider.
         withdrawal_record: The record that proves when it was withdrawn.
         deregistered_ms: When its portal or identity provider was deregistered.
     """
@@ -82,6 +85,7 @@ class ConsentView(ConsentOffer):
     given_ms: int
     valid_until_ms: int
     withdrawn_ms: int | None
+    withdrawn_by: str | None
     withdrawal_record: str | None
     deregistered_ms: int | None
 
@@ -104,4 +108,39 @@ class ConsentList(BaseModel):
 
     incomplete: bool
     lost: LossPeriod | None
+    consents: list[ConsentView]
+
+
+class ConsentSearch(RequestModel):
+    """A person whom a provider's data protection officer has identified.
+
+    Attributes:
+        identifiers: Her resident number and any former ones, in their official spelling.
+        reason: Every member can read it on the ledger, so it must not identify anyone.
+    """
+
+    identifiers: list[Annotated[str, Field(pattern=r"\S", max_length=IDENTIFIER_LENGTH_MAX)]] = (
+        Field(min_length=1, max_length=IDENTIFIERS_MAX)
+    )
+    reason: str = Field(pattern=r"\S", max_length=500)
+
+
+class ConsentWithdrawal(ConsentSearch):
+    """A person's withdrawal.
+
+    Attributes:
+        grant_id: Only her consents to this grant. By default, all that the provider has.
+    """
+
+    grant_id: Hex32 | None = None
+
+
+class ProviderConsents(BaseModel):
+    """A person's consents to the use of one provider's data, newest first.
+
+    Attributes:
+        incomplete: The node is still recovering consents, some of which may be hers.
+    """
+
+    incomplete: bool
     consents: list[ConsentView]

@@ -1,4 +1,4 @@
-"""The routes through which the portal collects and withdraws consents (`consent.messages`)."""
+"""The routes through which the portal and providers handle consents (`consent.messages`)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,26 +18,30 @@ from node.web.handlers.catch_up import catch_up_with_grant
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.my_data import authenticate_person
 from node.web.handlers.problems import PROBLEMS, Problem
+from node.web.handlers.provider_consents import find_consents, record_withdrawal
 from node.web.handlers.schemas.consents import (
     ConsentBody,
     ConsentList,
     ConsentOffer,
+    ConsentSearch,
     ConsentTermsBody,
     ConsentTermsRequest,
     ConsentView,
+    ConsentWithdrawal,
     IdTokenBody,
     LossPeriod,
+    ProviderConsents,
 )
 from node.web.handlers.schemas.sharing import Hex32
-from node.web.http.authorization import DepartmentDep, Portal
+from node.web.http.authorization import DepartmentDep, Dpo, Portal
 from node.web.http.routing import StrictRoute
 
-router = APIRouter(prefix="/my-data/consents", tags=["people"], route_class=StrictRoute)
+router = APIRouter(tags=["people"], route_class=StrictRoute)
 
 _BINARY_TERMS = ("consent_id", "grant_id", "blinding")
 
 
-@router.post("/terms")
+@router.post("/my-data/consents/terms")
 async def create_consent_terms(
     department: DepartmentDep, _: Portal, payload: ConsentTermsRequest
 ) -> ConsentOffer:
@@ -56,7 +60,7 @@ async def create_consent_terms(
     return _describe_terms(department, terms, grant)
 
 
-@router.post("")
+@router.post("/my-data/consents")
 async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBody) -> ConsentView:
     """Give a consent, and wait until it is certified. A retry has no further effect.
 
@@ -71,7 +75,7 @@ async def give_consent(department: DepartmentDep, _: Portal, payload: ConsentBod
         return _describe(department, await department.consent.portal.give(terms, payload.id_token))
 
 
-@router.post("/list")
+@router.post("/my-data/consents/list")
 async def list_consents(department: DepartmentDep, _: Portal, payload: IdTokenBody) -> ConsentList:
     """List the consents that this portal has recorded for the signed-in person."""
     person = await authenticate_person(department, payload.id_token)
@@ -81,7 +85,7 @@ async def list_consents(department: DepartmentDep, _: Portal, payload: IdTokenBo
     return ConsentList(consents=consents, incomplete=missing.is_recovering, lost=lost)
 
 
-@router.post("/{consent_id}/withdraw")
+@router.post("/my-data/consents/{consent_id}/withdraw")
 async def withdraw_consent(
     department: DepartmentDep, _: Portal, consent_id: Annotated[Hex32, Path()], payload: IdTokenBody
 ) -> ConsentView:
@@ -95,6 +99,33 @@ async def withdraw_consent(
     with _as_problems():
         entry = await department.consent.portal.withdraw(person, bytes.fromhex(consent_id))
     return _describe(department, entry)
+
+
+@router.post("/consents/search")
+async def search_consents(
+    department: DepartmentDep, token: Dpo, payload: ConsentSearch
+) -> ProviderConsents:
+    """List a person's consents to the use of your department's data.
+
+    The reason is first logged in a certified audit record, which does not identify the person.
+    """
+    entries, is_complete = await find_consents(department, token, payload)
+    consents = [_describe(department, entry) for entry in entries]
+    return ProviderConsents(consents=consents, incomplete=not is_complete)
+
+
+@router.post("/consents/withdraw")
+async def record_consent_withdrawal(
+    department: DepartmentDep, token: Dpo, payload: ConsentWithdrawal
+) -> ProviderConsents:
+    """Record a withdrawal that a person sent to your department, for example by letter.
+
+    It is logged like a search, and returns her consents once the withdrawal is certified. It fails
+    with 404 if she has none. A retry also ends any consent that she has given since.
+    """
+    entries = await record_withdrawal(department, token, payload)
+    consents = [_describe(department, entry) for entry in entries]
+    return ProviderConsents(consents=consents, incomplete=False)
 
 
 @contextmanager
@@ -132,6 +163,7 @@ def _describe(department: DepartmentContext, entry: ConsentEntry) -> ConsentView
         given_ms=state.given.time_ms,
         valid_until_ms=entry.stored.valid_until_ms,
         withdrawn_ms=None if state.withdrawn is None else state.withdrawn.time_ms,
+        withdrawn_by=None if state.withdrawn is None else state.withdrawn.department,
         withdrawal_record=state.withdrawal_record.hex() if state.withdrawal_record else None,
         deregistered_ms=entry.deregistered_ms,
     )
