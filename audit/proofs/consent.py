@@ -59,7 +59,7 @@ def verify_consent(statement: ConsentStatement, certified: CertifiedView) -> Des
     return (
         f"{portal} states that a person gave consent {terms.consent_id.hex()}, and recorded it on "
         f"{format_time(consent.given.time_ms)}.",
-        f"{portal} states that it was for {grant.consumer} to look up {', '.join(terms.fields)} in "
+        f"{portal} states that it lets {grant.consumer} look up {', '.join(terms.fields)} in "
         f"{grant.request.dataset_name} until {format_end(terms.valid_until_ms)}. "
         f"Purpose: {escape_control_characters(purpose)}.",
         _describe_end(consent, deregistered_ms),
