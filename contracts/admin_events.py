@@ -28,7 +28,8 @@ class AdminEvent(Format, frozen=True):
     Attributes:
         act: The event type. `openings-shown` and `queries-shown`: the department's own receipts
             were opened, without or with personal identifiers. `subject-shown`: all accesses to one
-            person's data were listed. `exchanges-shown`: exchanges that it requested were
+            person's data were listed. `consents-shown`: one person's consents were listed.
+            `exchanges-shown`: exchanges that it requested were
             displayed. `node-changed`: the node detected a change of tokens, sources, settings or
             backups. `signed-in`: a user signed in to the console. Later versions may add types.
         about: The grant or exchange id (empty if there are several), what was changed, or the role

@@ -38,6 +38,7 @@ SENTENCES = {
     "node.admin-event/openings-shown": N_("A user of %(by)s opened receipts."),
     "node.admin-event/queries-shown": N_("A user of %(by)s viewed whom receipts are about."),
     "node.admin-event/subject-shown": N_("A user of %(by)s viewed one person’s access log."),
+    "node.admin-event/consents-shown": N_("A user of %(by)s viewed one person’s consents."),
     "document.publish": N_("%(by)s submitted a vocabulary for adoption."),
     "document.publish/calendar": N_("%(by)s submitted a calendar for adoption."),
     "dataset.publish": N_("%(by)s published the dataset %(what)s."),

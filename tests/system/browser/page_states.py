@@ -395,6 +395,7 @@ OTHER_STATES = (
         "consent declined", "/my-data/consents/new?grant={consent}", "", then=_decline_consent
     ),
     PageState("access report", "/console/data-protection", "dpo"),
+    PageState("consents", "/console/data-protection/consents", "dpo"),
     PageState("processing activities", "/console/data-protection/processing"),
     PageState("retention", "/console/data-protection/retention"),
     PageState("damaged proof", "/verify", "", then=_upload_invalid_proof),

@@ -30,7 +30,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
 | `m` H(source)         | the latest scans of a table's identifiers, with its odd cells |
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
-| `e` record id         | plaintext: grant id and record of a pending revocation        |
+| `e` record id         | plaintext: a grant or consent id, and its pending ending      |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
 | `h` dataset           | plaintext: the names of its unchecked fields                  |

@@ -14,6 +14,7 @@ from node.web.console.views import PAGES
 
 CONFIRMED = {
     "/console/consortium/vote",
+    "/console/data-protection/consents",
     "/console/publish-service",
     "/console/publish/{name}",
     "/console/requests/{grant_id}",
