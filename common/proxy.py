@@ -1,4 +1,4 @@
-"""Selects the forward proxy for a URL from HTTPS_PROXY, HTTP_PROXY and NO_PROXY."""
+"""Selects the forward proxy for a URL from HTTPS_PROXY and NO_PROXY."""
 
 import ipaddress
 import os
@@ -13,7 +13,7 @@ NO_PROXY_DEFAULT = "localhost, 127.0.0.0/8, ::1"
 
 
 PROXY_REMEDY = (
-    "Check the proxy and its log. It is set in http_proxy or https_proxy. To connect directly, "
+    "Check the proxy and its log. It is set in https_proxy. To connect directly, "
     "list the host in no_proxy. Upper-case names, such as NO_PROXY, apply if these are not set."
 )
 
@@ -34,15 +34,16 @@ class InvalidProxy(ValueError):
 def select_proxy(url: str) -> httpx2.URL | None:
     """Return the environment's proxy for a URL, or None for a direct connection.
 
-    Lower-case variables take precedence, as in curl.
+    Plain HTTP is always direct, because a proxy could read its tokens and records. Lower-case
+    variables take precedence, as in curl.
 
     Raises:
-        InvalidProxy: The variable for the URL's scheme does not name an HTTP proxy.
+        InvalidProxy: The variable does not name an HTTP proxy.
         httpx2.InvalidURL: `url` is invalid.
     """
     target = httpx2.URL(url)
-    if not is_exempt(target, get_no_proxy(os.environ)):
-        for name in (f"{target.scheme}_proxy", f"{target.scheme.upper()}_PROXY"):
+    if target.scheme == "https" and not is_exempt(target, get_no_proxy(os.environ)):
+        for name in ("https_proxy", "HTTPS_PROXY"):
             if value := os.environ.get(name):
                 return parse_proxy_url(name, value)
     return None

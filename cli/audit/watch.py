@@ -89,7 +89,8 @@ def watch_command(
         mirror_path.mkdir(parents=True, exist_ok=True)
     elif not mirror_path.is_dir():
         raise CommandError(f"there is no mirror in {mirror_path}", "Pass --genesis to create it.")
-    with FindingStore.open(mirror_path) as store, httpx2.Client() as http:
+    may_use_proxy = (webhook or "").lower().startswith("https:")  # a proxy can read plain HTTP
+    with FindingStore.open(mirror_path) as store, httpx2.Client(trust_env=may_use_proxy) as http:
         watcher = Watcher(mirror_path, store, nodes, genesis, 60_000 * unavailable_minutes)
         if metrics_listen is not None:
             _serve_metrics(watcher, metrics_listen)

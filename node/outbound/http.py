@@ -2,7 +2,8 @@
 
 `[outgoing]` in `node.toml` sets the forward proxy and the private certificate authorities once, for
 identity providers, witnesses, HTTP sources and the mail server. The clients follow no redirects and
-read neither `.netrc` nor any other setting that this module does not give them.
+read neither `.netrc` nor any other setting that this module does not give them. A source's plain
+HTTP bypasses that proxy, which could read its records and credentials.
 """
 
 import os
@@ -94,13 +95,30 @@ class Outgoing:
                 context.load_cert_chain(chain, key, password="")  # never prompt on the terminal
         return context
 
-    def create_client(
-        self, *, headers: Mapping[str, str], context: ssl.SSLContext | None = None
-    ) -> DeadlineClient:
-        """Return a blocking client. `context` is a result of `create_ssl_context`."""
+    def create_client(self, *, headers: Mapping[str, str]) -> DeadlineClient:
+        """Return a blocking client for public data."""
         return DeadlineClient(
-            headers=headers, context=context or self._context, select_proxy=self.select_proxy
+            headers=headers, context=self._context, select_proxy=self.select_proxy
         )
+
+    def create_source_client(
+        self, name: str, own: OutgoingSection, base: Path, context: ssl.SSLContext
+    ) -> DeadlineClient:
+        """Return a blocking client for a source. Raises ConfigInvalid.
+
+        Args:
+            name: The source's table, for error messages.
+            own: The source's proxy settings. Without a proxy, only HTTPS uses the general one.
+            context: A result of `create_ssl_context`.
+        """
+        proxy = None
+        if own.proxy not in ("", "none"):
+            proxy = self._parse_proxy(f"{name}.proxy", own.proxy, own, base, table=name)
+
+        def select(url: httpx2.URL) -> httpx2.Proxy | None:
+            return proxy if own.proxy or url.scheme != "https" else self.select_proxy(url)
+
+        return DeadlineClient(headers={}, context=context, select_proxy=select)
 
     def create_async_client(self, *, context: ssl.SSLContext | None = None) -> httpx2.AsyncClient:
         """Return an asynchronous client without timeouts. Use it within `asyncio.timeout`.
@@ -123,18 +141,18 @@ class Outgoing:
             raise ConfigInvalid(f"outgoing.ca_file: cannot use {path}: {reason}") from None
 
     def _parse_proxy(
-        self, name: str, value: str, settings: OutgoingSection, base: Path
+        self, name: str, value: str, settings: OutgoingSection, base: Path, table: str = "outgoing"
     ) -> httpx2.Proxy:
         try:
             url = parse_proxy_url(name, value)
         except InvalidProxy as error:
             raise ConfigInvalid(
                 str(error),
-                remedy='Set outgoing.proxy to a URL such as "http://proxy:3128", or to "none".',
+                remedy=f'Set {table}.proxy to a URL such as "http://proxy:3128", or to "none".',
             ) from None
         auth = None
         if settings.proxy_user:
-            name = "outgoing.proxy_password_file"
+            name = f"{table}.proxy_password_file"
             auth = settings.proxy_user, read_secret(name, settings.proxy_password_file, base)
             url = url.copy_with(username=None, password=None)
         context = self.create_ssl_context() if url.scheme == "https" else None

@@ -1,7 +1,7 @@
 """The HTTP client with which a node calls its department's own systems, with their credentials.
 
 A client is bound to one origin, so credentials cannot be sent anywhere else. It follows no
-redirects, sends no cookies, and uses the proxy and certificate authorities of `[outgoing]`.
+redirects and sends no cookies. `Outgoing` selects its proxy and certificate authorities.
 """
 
 import base64
@@ -24,6 +24,7 @@ from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.rfc6749 import OAuth2Token
 
 from common.connection_faults import ConnectionFault, diagnose
+from node.config import OutgoingSection
 from node.errors import RETRY_AFTER_S_MAX, ConfigInvalid
 from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
 from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
@@ -84,6 +85,9 @@ class UpstreamSettings:
     certificate_file: str | None = None
     key_file: str | None = None
     ca_file: str | None = None
+    proxy: str | None = None
+    proxy_user: str | None = None
+    proxy_password_file: str | None = None
 
     def get_oauth_method(self) -> str:
         """Return `oauth_auth_method`, or the default for the kind of credential."""
@@ -95,11 +99,16 @@ class UpstreamSettings:
         for group in (
             ("username", "password_file"),
             ("certificate_file", "key_file"),
+            ("proxy_user", "proxy_password_file"),
         ):
             if len({getattr(self, name) is None for name in group}) > 1:
                 raise ValueError(f"set all of {', '.join(group)}, or none")
         if sum(map(bool, (self.token_file, self.username, self.oauth_token_url))) > 1:
             raise ValueError("set only one of token_file, username and oauth_token_url")
+        if "@" in (self.proxy or ""):
+            raise ValueError("proxy has credentials; use proxy_user and proxy_password_file")
+        if self.proxy_user and not self.proxy:
+            raise ValueError("set proxy, or remove proxy_user")
         self._check_oauth()
 
     def _check_oauth(self) -> None:
@@ -143,7 +152,7 @@ class UpstreamClient:
         self._read_token = create_secret_reader(name, settings.token_file, base)
         self._read_password = create_secret_reader(name, settings.password_file, base)
         self._read_api_key = create_secret_reader(name, settings.api_key_file, base)
-        self._http = _create_http_client(settings, base, outgoing)
+        self._http = _create_http_client(name, settings, base, outgoing)
         secret_file = settings.oauth_private_key_file or settings.oauth_client_secret_file
         read_client_secret = create_secret_reader(name, secret_file, base)
         self._oauth = None
@@ -447,7 +456,7 @@ def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[]
 
 
 def _create_http_client(
-    settings: UpstreamSettings, base: Path, outgoing: Outgoing
+    name: str, settings: UpstreamSettings, base: Path, outgoing: Outgoing
 ) -> DeadlineClient:
     ca_file = None if settings.ca_file is None else base / settings.ca_file
     certificate = None
@@ -460,7 +469,12 @@ def _create_http_client(
         configured = {name: getattr(settings, name) for name in names}
         files = [f"{name} = {file!r}" for name, file in configured.items() if file]
         raise ValueError(f"{' or '.join(files)} cannot be used: {error.strerror}") from None
-    return outgoing.create_client(headers={}, context=context)
+    own = OutgoingSection(
+        proxy=settings.proxy or "",
+        proxy_user=settings.proxy_user or "",
+        proxy_password_file=settings.proxy_password_file or "",
+    )
+    return outgoing.create_source_client(name, own, base, context)
 
 
 def _translate_error(error: httpx2.HTTPError, *, is_token_request: bool) -> UpstreamUnavailable:

@@ -138,17 +138,35 @@ def test_openings_and_ledger_never_share_a_token(more: str, sent: Sent) -> None:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
+def test_plain_http_passes_through_no_proxy(
+    name: str, sent: Sent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    proxies, create = [], httpx2.HTTPTransport.__init__
+
+    def record(transport, **settings):
+        proxies.append(settings.get("proxy"))
+        create(transport, **settings)
+
+    monkeypatch.setattr(httpx2.HTTPTransport, "__init__", record)
+    options = ["--token", "given", *(() if name in NAMING_A_NODE else ("--url", "http://named"))]
+    run(name, *options, http_proxy="127.0.0.1:1", all_proxy="127.0.0.1:1", no_proxy="")
+    assert len(proxies) >= bool(sent) and not any(proxies)
+
+
+@pytest.mark.parametrize("name", COMMANDS)
 def test_dead_proxy_is_named_instead_of_the_node(
     name: str, sent: Sent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    options = ["--token", "given", *(() if name in NAMING_A_NODE else ("--url", "http://named"))]
+    options = ["--token", "given", *(() if name in NAMING_A_NODE else ("--url", "https://named"))]
+    if name in NAMING_A_NODE:
+        monkeypatch.setitem(ARGUMENTS, name, ARGUMENTS[name].replace("http:", "https:"))
     run(name, *options)
     monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", HANDLE_REQUEST)
     monkeypatch.setattr(python_client, "RETRY_PERIOD_S", 0.001)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         proxy = f"127.0.0.1:{closed.getsockname()[1]}"
-        result = run(name, *options, http_proxy=f"http://me:hunter2@{proxy}", no_proxy="")
+        result = run(name, *options, https_proxy=f"http://me:hunter2@{proxy}", no_proxy="")
     output = " ".join(result.output.split())
     # Some commands refuse the made-up arguments before they connect.
     assert (f"the proxy {proxy}" in output) == bool(sent), output

@@ -13,11 +13,11 @@ PROXIES = {"HTTPS_PROXY": "http://secure:1", "HTTP_PROXY": "plain:2"}
     ("url", "variables", "host"),
     [
         ("https://node.example", {}, "secure"),
-        ("http://node.example", {}, "plain"),
+        ("http://node.example", {}, None),
         ("https://node.example", {"https_proxy": "lower:3"}, "lower"),
         ("https://node.example", {"NO_PROXY": "other, .example"}, None),
         ("https://10.1.2.3", {"no_proxy": "10.0.0.0/8"}, None),
-        ("http://127.0.0.1:8400", {}, None),
+        ("https://127.0.0.1:8400", {}, None),
     ],
 )
 def test_proxy_follows_scheme_and_exemptions(
