@@ -67,13 +67,14 @@ def dataset_add_service(
     the node's user, with a steward's token. It lists the operations, whether they read or write,
     and where persons appear, and lets you correct that. Then it adds the source to node.toml,
     reloads the node's sources and publishes the service. The file must stay where it is, because
-    the node serves it.
+    the node derives from it what other members get: a file without omitted operations, hosts,
+    credentials and, for a service about people, examples.
 
     Each operation is granted whole. To withhold fields, rely on consent or limit the number of
     persons, publish the API as an HTTP table instead (docs/guides/services.md).
 
     FILE may be a URL, and may refer to other files in its folder or on its server. The node then
-    serves a merged copy, which is saved beside node.toml.
+    uses a merged copy, which is saved beside node.toml.
 
     For a service that is already published, it publishes the newer file and keeps the earlier
     corrections. New operations are added only if you select them.
@@ -124,6 +125,7 @@ def dataset_add_service(
         prompter=prompter,
     )
     service_source.complete_offer(client, offer, published, options, prompter)
+    service_source.bind_derived_file(offer, bundle)
     offer["name"] = name
     publish_offer(client, plan, offer, prompter, output, is_change=bool(published))
     if plan.configured is None and offer["delivery"] == "nodes":

@@ -27,6 +27,7 @@ from node.gateway.drafting import config_editor, review, revisions
 from node.gateway.drafting.bundles import Bundle, load_bundle
 from node.gateway.drafting.interfaces import InvalidDescription, is_xml
 from node.gateway.drafting.patterns import abbreviate, list_labels, match_operations
+from node.gateway.drafting.published_files import compute_digest
 from node.gateway.drafting.reachability import is_batch_operation
 from node.gateway.drafting.review import OperationReview
 from node.gateway.drafting.services import ServiceProposal, propose_service
@@ -120,7 +121,7 @@ def _name_copy(name: str, data: bytes) -> str:
 
 
 def read_description(source: str) -> Bundle:
-    """Read the description at a path or URL, and list the other files that members will see."""
+    """Read the description at a path or URL, and list the other files that it merges."""
     with command_errors():
         bundle = load_bundle(source)
     for location in bundle.merged:
@@ -316,6 +317,15 @@ def complete_offer(
     if subject := offer["subject_field"]:
         kind = options["subject_kind"] or offer["subject_kinds"].get(subject)
         offer["subject_kinds"] = {subject: kind or ask_service_kind(client, prompter)}
+
+
+def bind_derived_file(offer: dict[str, Any], bundle: Bundle) -> None:
+    """Give a complete offer the digest of the file that members will get."""
+    service = _parse_published(offer).service
+    assert service is not None
+    with command_errors():
+        digest = compute_digest(bundle.data, service.operations, offer["subject_field"])
+    offer["service"]["description_digest"] = digest.hex()
 
 
 def _ask_review(operation: Operation, old: OperationReview, prompter: Prompter) -> OperationReview:

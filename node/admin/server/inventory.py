@@ -9,16 +9,17 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from hashlib import sha256
+from pathlib import Path
 from shlex import quote
 
 from contracts import consortium
-from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import find_grant_usability_refusal
 from ledger.types import NodeId
 from node.admin.server.audit_log import LostChanges
 from node.errors import LocalizedText
+from node.gateway.drafting.published_files import FileWithheld, select_published
 from node.gateway.sources.service import ServiceSource
 from node.replication.credentials.identity import OFFLINE_KEY_HOLDER
 from node.replication.runtime.lifecycle import Lifecycle
@@ -177,7 +178,7 @@ def _check_hosting(owner: DepartmentContext) -> Iterator[HealthCheck]:
 
 
 def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
-    """Report offered datasets without a source, and services with another description file."""
+    """Report offered datasets without a source, and services whose description is not served."""
     view, missing = department.node.view(), []
     for dataset in view.datasets(department.name):
         name, offer = f"{department.name}/{dataset.offer.name}", dataset.offer
@@ -188,19 +189,8 @@ def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
         if source is None:
             missing.append(name)
         elif dataset.service is not None and isinstance(source, ServiceSource):
-            path = source.description_path
             with suppress(OSError):  # the `sources` check reports it
-                if sha256(path.read_bytes()).digest() != dataset.service.description_digest:
-                    text = LocalizedText(
-                        "%(file)s is not the published description of %(name)s",
-                        file=path,
-                        name=name,
-                    )
-                    remedy = LocalizedText(
-                        "Put the published file back, or publish this one with `concordat dataset "
-                        "add-service`."
-                    )
-                    yield _warn(text, remedy, department=department.name)
+                yield from _check_description(department, dataset, source.description_path)
     if missing:
         text = LocalizedText(
             "published, but without a source on this node: %(names)s", names=format_names(missing)
@@ -212,6 +202,36 @@ def _check_datasets(department: DepartmentContext) -> Iterator[HealthCheck]:
             file=department.config.file,
         )
         yield _warn(text, remedy, department=department.name)
+
+
+def _check_description(
+    department: DepartmentContext, dataset: Dataset, path: Path
+) -> Iterator[HealthCheck]:
+    name = f"{department.name}/{dataset.offer.name}"
+    try:
+        if select_published(path.read_bytes(), dataset) is not None:
+            return
+        text = LocalizedText(
+            "%(file)s is not the published description of %(name)s", file=path, name=name
+        )
+        remedy = LocalizedText(
+            "Put the published file back, or publish this one with `concordat dataset add-service`."
+        )
+    except FileWithheld:
+        text = LocalizedText(
+            "the description of %(name)s is not served, because it may reveal credentials, "
+            "examples about people or omitted operations",
+            name=name,
+        )
+        remedy = LocalizedText(
+            "Your steward runs `concordat dataset add-service %(file)s --name %(name)s --config "
+            "%(config)s`, which publishes it without them. Change any credentials in the file: "
+            "members may have downloaded it.",
+            file=quote(str(path)),
+            name=dataset.offer.name,
+            config=quote(str(department.config.file)),
+        )
+    yield _warn(text, remedy, department=department.name)
 
 
 def _check_applications(department: DepartmentContext) -> Iterator[HealthCheck]:

@@ -19,6 +19,7 @@ Code that serves data never imports this package, as the import layers enforce.
 |                                                   | `json_schemas`, |
 |                                                   | `wsdl`          |
 | merge a description's files, or download them     | `bundles`       |
+| derive the file that members may read             |`published_files`|
 | find the identifiers that a steward has named     | `identifiers`   |
 | apply a steward's corrections to such a proposal  | `review`        |
 | select operations by pattern                      | `patterns`      |

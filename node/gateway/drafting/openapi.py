@@ -33,7 +33,7 @@ from node.gateway.drafting.json_schemas import (
 from node.gateway.drafting.schema_search import Content, SchemaSearch, select_schemas
 from node.gateway.protocols.bodies import get_media_type
 
-_METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace", "query")
+METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace", "query")
 _DELIMITERS: dict[str, Literal[" ", "|"]] = {"spaceDelimited": " ", "pipeDelimited": "|"}
 _UNDECLARED_HEADERS = frozenset(
     {"accept", "authorization", "content-length", "content-type", "cookie", "host"}
@@ -43,13 +43,18 @@ _HEADER_NAME = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 
 def read_openapi(data: bytes, matcher: IdentifierMatcher) -> Interface:
     """Read a description in JSON or YAML. Raises InvalidDescription."""
-    document = as_node(parse_document(data))
+    return _OpenApiReader(parse_openapi(data), matcher).read()
+
+
+def parse_openapi(data: bytes, unquoted: type[str] = str) -> Node:
+    """Like `parse_document`, but raise InvalidDescription unless it is OpenAPI or Swagger."""
+    document = as_node(parse_document(data, unquoted))
     if not re.match(r"[23]\b", as_text(document.get("openapi") or document.get("swagger"))):
         raise InvalidDescription(
             "the file is not an OpenAPI 3, Swagger 2.0 or WSDL 1.1 description",
             "Ask the service's developers for one of these.",
         )
-    return _OpenApiReader(document, matcher).read()
+    return document
 
 
 class _OpenApiReader:
@@ -76,10 +81,10 @@ class _OpenApiReader:
         in_query = sorted(name for where, name in self._credentials if where == "query" and name)
         interface.credential_parameters = tuple(name[:200] for name in in_query[:64])
         for key, value in as_node(self._document.get("paths")).items():
-            path, item = _normalize_path(as_text(key)), self._schemas.resolve(value)
+            path, item = normalize_path(as_text(key)), self._schemas.resolve(value)
             if not item and "$ref" in as_node(value):
                 interface.skipped.append(SkippedOperation(path, "it is described in another file"))
-            for method in (each for each in _METHODS if each in item):
+            for method in (each for each in METHODS if each in item):
                 try:
                     interface.operations += self._read_operation(method.upper(), path, item)
                 except UnsupportedOperation as error:
@@ -260,7 +265,7 @@ class _OpenApiReader:
         )
 
 
-def _normalize_path(path: str) -> str:
+def normalize_path(path: str) -> str:
     """Remove what is not sent as a part of the path, as in `/a{?b}`, `/a?b={b}` and `/a#b`."""
     path = re.sub(r"\{[?&][^{}]*\}|#.*", "", path.strip())
     start, _, query = path.partition("?")

@@ -37,7 +37,7 @@ _SMALL_OBJECTS = (
 """Required and optional members: of a response or schema, an example, `info`, a code sample."""
 
 
-class _Unquoted(str):
+class Unquoted(str):
     """A YAML scalar without quotation marks, which may be a number, a Boolean or null."""
 
     __slots__ = ()
@@ -52,7 +52,7 @@ def bundle_openapi(files: FileReader) -> bytes:
     """Return the merged file, or the original if nothing was merged. Raises InvalidDescription."""
     data = files.read(files.root)
     try:
-        merged = _OpenApiBundler(files, as_node(parse_document(data, _Unquoted))).merge()
+        merged = _OpenApiBundler(files, as_node(parse_document(data, Unquoted))).merge()
         if not files.used:
             return data
         return json.dumps(merged, ensure_ascii=False).encode(errors="replace")
@@ -97,7 +97,7 @@ class _OpenApiBundler:
         if isinstance(value, list):
             return [self._copy(each, base, path) for each in value]
         if not isinstance(value, dict):
-            return _convert_scalar(value)
+            return convert_scalar(value)
         self._budget.spend(sum(map(len, value)) // 20)
         node = {key: self._copy(each, base, (*path, key)) for key, each in value.items()}
         if path[-2:] == ("discriminator", "mapping"):
@@ -147,7 +147,7 @@ class _OpenApiBundler:
         if target.location not in self._documents:
             data = self._files.read(target.location)
             try:
-                self._documents[target.location] = parse_document(data, _Unquoted)
+                self._documents[target.location] = parse_document(data, Unquoted)
             except InvalidDescription:  # its message can quote the file
                 self._documents[target.location] = None
         return follow_pointer(self._documents[target.location], target.pointer)
@@ -173,8 +173,9 @@ class _OpenApiBundler:
         return all(map(self._is_description, members))
 
 
-def _convert_scalar(value: Any) -> Any:
-    if not isinstance(value, _Unquoted):
+def convert_scalar(value: Any) -> Any:
+    """Return the JSON value of an `Unquoted` scalar, and any other value as it is."""
+    if not isinstance(value, Unquoted):
         return value
     if value in ("", "~"):
         return None

@@ -30,6 +30,7 @@ from node.gateway.drafting.interfaces import (
 from node.gateway.drafting.openapi import read_openapi
 from node.gateway.drafting.patterns import Labels, abbreviate, list_labels, match_operations
 from node.gateway.drafting.reachability import block_unpublished_paths, find_base_path, list_paths
+from node.gateway.drafting.redaction import Redactor
 from node.gateway.drafting.revisions import merge_operation
 from node.gateway.drafting.wsdl import read_wsdl
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
@@ -99,7 +100,11 @@ def propose_service(
     labels = {d.operation.name: list_labels(d.operation, d.original_name) for d in drafts}
     drafts = _select(interface, drafts, match_operations(labels, operations), old)
     proposed = tuple(draft.operation for draft in drafts)
-    summaries = {draft.operation.name: to_title(draft.summary) for draft in drafts}
+    redactor = Redactor(is_about_people=True)  # not yet known, and summaries go on the ledger
+    redactor.add_host(interface.url)
+    summaries = {
+        draft.operation.name: to_title(redactor.redact_prose(draft.summary)) for draft in drafts
+    }
     base = previous or Description(to_title(interface.title) or "Service", "", (), None)
     xroad_id = xroad_id or (base.service.xroad_id if base.service else "")
     service = Service(interface.protocol, hashlib.sha256(data).digest(), proposed, xroad_id)

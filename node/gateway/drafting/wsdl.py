@@ -1,7 +1,8 @@
 """Reads the operations of a WSDL 1.1 description that have a SOAP 1.1 or 1.2 binding."""
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 
 from lxml import etree
 from lxml.etree import _Element as Element
@@ -32,6 +33,22 @@ _Content = tuple[Element, ...]
 def read_wsdl(data: bytes, matcher: IdentifierMatcher) -> Interface:
     """Read a WSDL description, without its imports. Raises InvalidDescription."""
     return _WsdlReader(parse_wsdl(data), matcher).read()
+
+
+def find_bound_operations(root: Element, paths: Collection[str]) -> dict[Element, Element]:
+    """Map each SOAP operation whose `Operation.path` is one of `paths` to its binding."""
+    reader, found = _WsdlReader(root, IdentifierMatcher(())), {}
+    for binding, bound in _list_bound_operations(root):
+        with suppress(UnsupportedOperation):
+            if reader.read_operation(binding, bound).operation.path in paths:
+                found[bound] = binding
+    return found
+
+
+def _list_bound_operations(root: Element) -> Iterator[tuple[Element, Element]]:
+    for binding in root.iterfind(f"{WSDL}binding"):
+        if _find_soap(binding, "binding") is not None:
+            yield from ((binding, bound) for bound in binding.iterfind(f"{WSDL}operation"))
 
 
 def create_parser() -> etree.XMLParser:
@@ -101,15 +118,12 @@ class _WsdlReader:
             if location := each.get("schemaLocation") or each.get("location"):
                 interface.warnings.append(describe_missing_file(location))
         drafts: dict[tuple[str, str], OperationDraft] = {}
-        for binding in self._root.iterfind(f"{WSDL}binding"):
-            if _find_soap(binding, "binding") is None:
-                continue
-            for bound in binding.iterfind(f"{WSDL}operation"):
-                try:
-                    draft = self._read_operation(binding, bound)
-                    drafts.setdefault((draft.operation.name, draft.operation.path), draft)
-                except UnsupportedOperation as error:
-                    interface.skipped.append(SkippedOperation(bound.get("name", ""), str(error)))
+        for binding, bound in _list_bound_operations(self._root):
+            try:
+                draft = self.read_operation(binding, bound)
+                drafts.setdefault((draft.operation.name, draft.operation.path), draft)
+            except UnsupportedOperation as error:
+                interface.skipped.append(SkippedOperation(bound.get("name", ""), str(error)))
         interface.operations += drafts.values()
         return interface
 
@@ -118,7 +132,7 @@ class _WsdlReader:
         self._budget.spend(1 + len(found))
         return found
 
-    def _read_operation(self, binding: Element, bound: Element) -> OperationDraft:
+    def read_operation(self, binding: Element, bound: Element) -> OperationDraft:
         name = bound.get("name", "")
         self._budget.spend(sum(map(len, self._look_up("portType", binding.get("type")))) // 10)
         declared = [

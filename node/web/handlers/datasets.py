@@ -1,8 +1,9 @@
 """Drafts, publishes and changes a department's datasets."""
 
-import hashlib
 from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
+from hashlib import sha256
 
 import msgspec
 
@@ -17,6 +18,7 @@ from ledger.codec import encode
 from ledger.translations import to_translations
 from node.gateway.drafting.datasets import infer_draft
 from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.published_files import FileWithheld, compute_digest, select_published
 from node.gateway.drafting.review import check_expressions
 from node.gateway.drafting.source_checks import SourceCheck, examine_source, list_added_candidates
 from node.gateway.drafting.subject_checks import describe_unchecked
@@ -120,7 +122,7 @@ async def _examine_source(
     if description.service is not None:
         if source is None:
             return SourceCheck(suggestions=[_NO_SOURCE])
-        return SourceCheck(warnings=await _service_warnings(department, name, description.service))
+        return SourceCheck(warnings=await _service_warnings(department, name, description))
     current = catalogue.get_dataset(department.node.view(), department.name, name)
     patterns = get_patterns(department.node.view())
     if source is not None:
@@ -177,7 +179,7 @@ def _declare_nested_fields(
 
 
 async def _service_warnings(
-    department: DepartmentContext, name: str, service: Service
+    department: DepartmentContext, name: str, description: catalogue.Description
 ) -> list[str]:
     try:
         data = await read_configured_file(department, name)
@@ -185,9 +187,35 @@ async def _service_warnings(
         return [f"the node cannot read the description file: {error.strerror}"]
     if data is None:
         return ["the source in node.toml is a table, not a service"]
-    if (await in_thread(hashlib.sha256, data)).digest() != service.description_digest:
-        return ["the description file that node.toml names is another one; replace it"]
+    try:
+        if await in_thread(select_published, data, description) is None:
+            return ["the description file that node.toml names is another one; replace it"]
+    except FileWithheld as error:
+        return [str(error)]
     return []
+
+
+async def _bind_derived_file(
+    department: DepartmentContext, name: str, description: catalogue.Description
+) -> catalogue.Description:
+    """If a service's digest stands for the configured file, use that of the derived file."""
+    service = description.service
+    current = catalogue.get_dataset(department.node.view(), department.name, name)
+
+    def bind(data: bytes, service: Service) -> catalogue.Description:
+        digests = {sha256(data).digest()}
+        if current and current.service:  # a change may add operations and keep the digest
+            digests.add(compute_digest(data, current.service.operations, current.subject_field))
+        if service.description_digest not in digests:
+            return description
+        digest = compute_digest(data, service.operations, description.subject_field)
+        service = msgspec.structs.replace(service, description_digest=digest)
+        return msgspec.structs.replace(description, service=service)
+
+    with suppress(OSError, InvalidDescription):  # `_service_warnings` reports these
+        if service is not None and (data := await read_configured_file(department, name)):
+            return await in_thread(bind, data, service)
+    return description
 
 
 def _convert_service(interface: ServiceInterface) -> Service:
@@ -254,6 +282,7 @@ async def _write_dataset(
         retention_ms=offer.retention_ms,
     )
     check_scope(token, f"{department.name}/{offer.name}")
+    description = await _bind_derived_file(department, offer.name, description)
     store = department.vault.unchecked_fields
     stored = await in_thread(store.get, offer.name)
     unanswered = _list_unanswered(department, offer, description, stored)

@@ -1,12 +1,11 @@
 """Passes the OpenAPI or WSDL file of a service from the provider's node to any member.
 
 The ledger has only the file's digest, because such files are often larger than a document may be.
-Both nodes check the digest: the provider's so that it never discloses an unpublished file, and the
-consumer's because it does not trust the provider's.
+Both nodes apply `select_published`: the provider's so that it discloses nothing else, and the
+consumer's because it does not trust the provider's, which may also be of an older version.
 """
 
 import asyncio
-import hashlib
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import list_serving_nodes
 from contracts.services import Service
+from node.gateway.drafting.published_files import FileWithheld, select_published
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
 from node.replication.peers.rpc import (
     TRANSFER_BYTES_PER_S_MIN,
@@ -59,9 +59,14 @@ def _read_file(path: Path) -> bytes:
         return file.read(DESCRIPTION_BYTES_MAX + 1)
 
 
-async def _is_published(data: bytes, dataset: Dataset) -> bool:
-    digest = await in_thread(hashlib.sha256, data)
-    return dataset.service is not None and digest.digest() == dataset.service.description_digest
+async def _require_published(data: bytes, dataset: Dataset) -> bytes:
+    try:
+        published = await in_thread(select_published, data, dataset)
+    except FileWithheld as error:
+        raise RpcError("source-failed", str(error)) from None
+    if published is None:
+        raise RpcError("source-failed", _MISMATCH)
+    return published
 
 
 class ServiceFileServer:
@@ -85,8 +90,7 @@ class ServiceFileServer:
                 dataset = get_dataset(department.node.view(), department.name, name)
             if data is None or dataset is None:
                 raise RpcError("no-source", "the provider's node has no source for this service")
-            if not await _is_published(data, dataset):
-                raise RpcError("source-failed", _MISMATCH)
+            data = await _require_published(data, dataset)
             for start in range(0, len(data), CHUNK_BYTES):
                 yield data[start : start + CHUNK_BYTES]
 
@@ -110,9 +114,7 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
         try:
             async with asyncio.timeout(DESCRIPTION_BYTES_MAX / TRANSFER_BYTES_PER_S_MIN):
                 data = await read_response(chunks, DESCRIPTION_BYTES_MAX)
-            if await _is_published(data, dataset):
-                return data
-            errors.append(RpcError("source-failed", _MISMATCH))
+            return await _require_published(data, dataset)
         except RpcError as error:
             errors.append(error)
         except (PeerUnavailable, TimeoutError):

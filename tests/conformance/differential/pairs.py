@@ -8,10 +8,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import httpx2
 import msgspec
 from support.interop_tools import REAL_SERVERS
 from support.ports import free_ports
 from support.write_load import wait_for
+
+from node.gateway.drafting.published_files import derive_file
+from node.gateway.drafting.services import propose_service
 
 PROGRAMS = Path(__file__).parent / "programs"
 
@@ -125,15 +129,18 @@ class Kinto(Pair):
 
 
 class RestFramework(Pair):
-    """Django REST framework, and a client generated from drf-spectacular's description."""
+    """Django REST framework, and a client generated from the published form of its description."""
 
     name = "drf"
     description_path = "/api/schema/"
 
     def run_client(self, base_url: str, authorization: str, server_url: str) -> Run:
         if not (self.directory / "town_client").exists():
-            schema = server_url + self.description_path
-            self._run("openapi-python-client", "generate", "--meta", "none", "--url", schema)
+            original = httpx2.get(server_url + self.description_path, trust_env=False).content
+            operations = propose_service(original).service.operations
+            schema = self.directory / "published.json"
+            schema.write_bytes(derive_file(original, operations, "person_id").data)
+            self._run("openapi-python-client", "generate", "--meta", "none", "--path", schema)
         return super().run_client(base_url, authorization, server_url)
 
 

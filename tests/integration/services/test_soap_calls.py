@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from support.soap import CLIENT, PROVIDER, SERVICE, WSDL, build_envelope, build_
 from support.wsdl_service import OfflineTransport, call_with_samples, serve_wsdl
 
 from node.admin.server.app import make_app
+from node.gateway.drafting.published_files import derive_file
 from node.gateway.drafting.services import propose_service
 from node.gateway.protocols.soap import NAMESPACES
 from node.web.handlers.context import DepartmentContext
@@ -162,6 +164,8 @@ def test_zeep_gets_the_same_responses_directly_and_through_two_nodes(
     description = proposal.description
     transport = OfflineTransport(interfaces / "xroad-schemas")
     client: Any = zeep.Client(str(wsdl), transport=transport)  # type: ignore[no-untyped-call]
+    derived = derive_file(wsdl.read_bytes(), proposal.service.operations, description.subject_field)
+    consumer: Any = zeep.Client(BytesIO(derived.data), transport=transport)
     (binding,) = client.wsdl.bindings.values()
     received: list[bytes] = []
 
@@ -179,7 +183,7 @@ def test_zeep_gets_the_same_responses_directly_and_through_two_nodes(
         async with connect(pair.consumer) as (url, transport.session.auth):
             for path in (URL, XROAD_URL):
                 received.clear()
-                assert await asyncio.to_thread(call_every_operation, client, url + path) == direct
+                assert await asyncio.to_thread(call_every_operation, consumer, url + path) == direct
                 assert received == requests
 
     with (

@@ -16,6 +16,7 @@ from common.i18n import N_
 from contracts.catalogue import Dataset, get_dataset
 from node.gateway.drafting.config_editor import format_source
 from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.published_files import compute_digest
 from node.gateway.drafting.reachability import is_batch_operation
 from node.gateway.drafting.review import (
     OperationReview,
@@ -61,7 +62,8 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
     warnings: list[str] | None = None
     if ctx.submitted and "file" in ctx.form:
         try:
-            warnings = await submit_dataset(ctx, name, partial(_parse_service, ctx, name, proposal))
+            parse = partial(_parse_service, ctx, name, data, proposal)
+            warnings = await submit_dataset(ctx, name, parse)
         except Problem as error:
             problem = error
     has_source = name in ctx.department.sources.datasets
@@ -138,7 +140,7 @@ def _read_reviews(form: FormData, proposal: ServiceProposal) -> dict[str, Operat
 
 
 def _parse_service(
-    ctx: PageContext, name: str, proposal: ServiceProposal, dataset: Dataset | None
+    ctx: PageContext, name: str, data: bytes, proposal: ServiceProposal, dataset: Dataset | None
 ) -> DatasetBody:
     """Parse the review form. Raises Problem."""
     reviews, field_errors = _read_reviews(ctx.form, proposal), {}
@@ -150,16 +152,20 @@ def _parse_service(
             field_errors[f"operation.{operation.name}"] = f"{error}. {error.remedy}"
     if not any(review.publish for review in reviews.values()):
         field_errors["operation"] = ctx._(N_("Select at least one operation."))
+    if field_errors:
+        return parse_offer(ctx, name, dataset, {}, field_errors)
     try:
-        content = {} if field_errors else to_jsonable(apply_review(proposal, reviews))
+        description = apply_review(proposal, reviews)
+        assert description.service is not None
+        content = to_jsonable(description) | {"classification": ctx.form.get("classification")}
+        add_subject_field(content)
+        digest = compute_digest(data, description.service.operations, content["subject_field"])
     except InvalidDescription as error:
         raise invalid_form({"operation": f"{error}. {error.remedy}"}) from None
-    if content:
-        content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
-        content["classification"] = ctx.form.get("classification")
-        add_subject_field(content)
-        if subject := content["subject_field"]:
-            content["subject_kinds"] = {subject: parse_kind(ctx, "subject_kind", field_errors)}
+    content["service"]["description_digest"] = digest.hex()
+    content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
+    if subject := content["subject_field"]:
+        content["subject_kinds"] = {subject: parse_kind(ctx, "subject_kind", field_errors)}
     return parse_offer(ctx, name, dataset, content, field_errors)
 
 

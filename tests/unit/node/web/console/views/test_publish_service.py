@@ -1,5 +1,6 @@
 """`publish_service`, and the download of the published file."""
 
+import json
 import re
 from collections.abc import AsyncIterator
 from html import unescape
@@ -19,6 +20,7 @@ from node.config import load_config
 from node.replication.peers.rpc import RpcError
 from node.web.handlers.service_files import fetch_service_file
 
+OTHER_PERSONS = NEWER_PERSONS.replace(b"Persons", b"People")
 PAGE = "/console/publish-service"
 FILE = "/console/catalogue/taxes/persons/description"
 FORM = {
@@ -62,7 +64,7 @@ def test_service_is_published_and_only_its_published_file_is_served(
     folder = cluster["taxes"].folder
 
     async def lie(*_: Any, **__: Any) -> AsyncIterator[bytes]:
-        yield NEWER_PERSONS
+        yield OTHER_PERSONS
 
     async def scenario() -> None:
         async with (
@@ -82,10 +84,11 @@ def test_service_is_published_and_only_its_published_file_is_served(
             assert (check.effect, check.request_subjects[0].expression) == ("read", "$.who")
             assert check.closed
             assert dataset.subject_kinds == ((dataset.subject_field, "local"),)
-            assert await fetch_service_file(department.node, dataset) == PERSONS
+            published = await fetch_service_file(department.node, dataset)
+            assert list(json.loads(published)["paths"]) == ["/checks"]
             async with console_session(department, "auditor", name="bo") as visit:
-                assert (await visit(FILE)).content == PERSONS
-            (folder / "persons.json").write_bytes(NEWER_PERSONS)
+                assert (await visit(FILE)).content == published
+            (folder / "persons.json").write_bytes(OTHER_PERSONS)
             with pytest.raises(RpcError, match="not the published one"):
                 await fetch_service_file(department.node, dataset)
             async with console_session(department, "steward", name="cy") as visit:
