@@ -37,7 +37,7 @@ _LITERALS = _split(
     examples exclusiveMaximum exclusiveMinimum explode flow format identifier in maxContains
     maxItems maxLength maxProperties maximum minContains minItems minLength minProperties minimum
     multipleOf name namespace nullable openapi operationId pattern prefix produces propertyName
-    readOnly required scheme scopes security style swagger tags type uniqueItems version wrapped
+    readOnly required scheme scopes security style swagger tags type uniqueItems url version wrapped
     writeOnly x-discriminator-value x-enum-varnames x-enumNames x-extensible-enum x-nullable"""
 )
 _EXACT = frozenset({"const", "enum", "namespace", "pattern", "security"})  # messages must match
@@ -61,6 +61,7 @@ _COMPONENT = re.compile(
     "#/(components/(schemas|parameters|responses|requestBodies|headers|securitySchemes)"
     "|definitions|parameters|responses)/[^/]+"
 )
+_SECTIONS = {"": "#", "components": "#/components"}  # the objects that have maps of components
 _PUBLISHED = "published"
 
 
@@ -130,7 +131,8 @@ class _OpenApiRedactor:
             *section, name = self._user.split("/")[1:]
             parent = document
             for key in section:
-                parent = parent.setdefault(key, {})
+                parent[key] = as_node(parent.get(key))
+                parent = parent[key]
             parent[name] = self._copy(self._follow(reference), "schema", reference)
         for reference in find_private(self._uses, published=_PUBLISHED, omitted=OMITTED):
             pointer, _, name = reference[1:].rpartition("/")
@@ -193,7 +195,7 @@ class _OpenApiRedactor:
             elif (keyword, key) == ("discriminator", "mapping"):
                 copy[key] = self._copy_mapping(as_node(value))
             elif key in _MAPS and isinstance(value, dict):
-                copy[key] = self._copy_map(value, key, is_section=keyword in ("", "components"))
+                copy[key] = self._copy_map(value, key, section=_SECTIONS.get(keyword))
             elif key in _OBJECTS and (key != "password" or keyword == "flows"):
                 copy[key] = self._copy(value, key, name)
             elif (key in _LITERALS or key in _PROSE) and keyword != "components":
@@ -222,15 +224,12 @@ class _OpenApiRedactor:
             return is_example and ('"externalValue"' in text or '"$ref"' in text)
         return True
 
-    def _copy_map(self, members: Node, keyword: str, *, is_section: bool) -> Node:
+    def _copy_map(self, members: Node, keyword: str, *, section: str | None) -> Node:
         copy, user = {}, self._user
-        prefix = self._schemas if keyword in _SCHEMAS else f"#/{keyword}/"
-        if "swagger" not in self._root:
-            prefix = f"#/components/{keyword}/"
         for name, value in members.items():
-            if is_section:
-                self._user = prefix + name.replace("/", "~1")
-            if keyword == "responses" and not is_section and name.startswith("x-"):
+            if section:
+                self._user = f"{section}/{keyword}/{name.replace('/', '~1')}"
+            if keyword == "responses" and not section and name.startswith("x-"):
                 self._redactor.note_removed(self._dump({name: value}))
             else:
                 copy[name] = self._copy(value, keyword, name)

@@ -241,6 +241,18 @@ def test_schemas_that_published_operations_need_survive():
     assert b"canary" not in derived
 
 
+def test_openapi_3_with_definitions_keeps_what_they_need():
+    root = {"definitions": {"Bed": obj(ward=ref("Ward"))}}
+    used = returning({"$ref": "#/definitions/Bed"})
+    derived = derive(build(used, root, dumping(ref("Ward")), schemas={"Ward": {}}))
+    assert json.loads(derived)["components"]["schemas"] == {"Ward": {}}
+
+
+def test_licence_keeps_the_url_that_openapi_generator_requires():
+    data = build(root={"info": {"license": {"name": "EUPL", "url": "https://eupl.eu/"}}})
+    assert derive(data) == data
+
+
 def test_yaml_keeps_its_types():
     data = b"""
     swagger: 2.0
