@@ -55,7 +55,8 @@ class ServiceSourcePlan(SourcePlan):
         """Add the source, or only point the configured one at the file. Undo that on failure."""
         if self.copy is not None:
             with command_errors():
-                write_atomically(self.config.base / self.settings["description"], self.copy)
+                path = self.config.base / self.settings["description"]
+                write_atomically(path, self.copy, mode=0o600)  # its examples may show people
         if self.configured is None:
             with SourcePlan.install(self, client):
                 yield

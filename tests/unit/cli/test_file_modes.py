@@ -36,7 +36,7 @@ WITHOUT_PERSONAL_DATA = {
     "cli/contexts.py": "the name of a context",
     "cli/database_source.py": "opened read-only",
     "cli/dataset.py": "a description for the ledger",
-    "cli/service_source.py": "a description for all members, and its review",
+    "cli/service_source.py": "the review of an API's operations",
     "client/concordat_client/checkpoint_store.py": "a checkpoint",
 }
 
