@@ -31,7 +31,7 @@ LIST_VALUES_MAX = 50
 
 _PLACEHOLDER = re.compile(r"\{(\w+)\}")
 _UNSAFE_TEXT = re.compile(r"\A\s*\Z|[\x00-\x1f\x7f]")  # APIs take a blank value for "no filter"
-_UNSAFE_SEGMENT = re.compile(r"\A[. ]*\Z|\.\.|[/\\%;]")  # servers decode paths before routing
+_UNSAFE_SEGMENT = re.compile(r"\A[. ]*\Z|\.\.|[/\\%;?#]")  # servers decode paths before routing
 
 _FILTER_PARAMETERS = {"odata": "$filter", "arcgis": "where", "soql": "$where", "json": "filters"}
 _ODATA_OPERATORS = {"=": "eq", "<": "lt", "<=": "le", ">": "gt", ">=": "ge", "in": "in"}
@@ -231,7 +231,8 @@ class RequestTemplate:
 
     def _is_safe(self, name: str, value: object) -> bool:
         text = _to_text(value)
-        if name in self.in_path and _UNSAFE_SEGMENT.search(text):
+        # Some servers also read fullwidth punctuation as its ASCII form.
+        if name in self.in_path and _UNSAFE_SEGMENT.search(normalize_text(text, "NFKD")):
             return False
         # Some databases behind these APIs read a backslash as an escape character.
         may_escape = self._syntax in ("arcgis", "soql") and "\\" in text

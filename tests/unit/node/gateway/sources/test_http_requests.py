@@ -17,7 +17,10 @@ def build(*conditions: Condition, **settings: Any) -> list[httpx2.URL]:
     return [template.build(sent).url for sent in template.plan(conditions)]
 
 
-@pytest.mark.parametrize("value", ["..", ".", "", " ", "a/b", "a\\b", "%2e", "..;", "a;b", "a\nb"])
+@pytest.mark.parametrize(
+    "value",
+    ["..", ".", "", " ", "a/b", "a\\b", "%2e", "..;", "a;b", "a\nb", "a#", "a?", "a\uff0fb"],
+)
 def test_value_cannot_leave_its_path_segment(value: str) -> None:
     with pytest.raises(QueryRefused, match="reserved character"):
         build(Condition(CODE_FIELD, "=", value), url="http://h/p/{code}/address")
@@ -25,8 +28,8 @@ def test_value_cannot_leave_its_path_segment(value: str) -> None:
 
 def test_placeholders_are_escaped_and_required() -> None:
     url = "http://h/a%2Fb/{code}?c={code}&f=json"
-    [built] = build(Condition(CODE_FIELD, "=", "ä ?#&x=1"), url=url)
-    value = "%C3%A4%20%3F%23%26x%3D1"
+    [built] = build(Condition(CODE_FIELD, "=", "ä &x=1"), url=url)
+    value = "%C3%A4%20%26x%3D1"
     assert str(built) == f"http://h/a%2Fb/{value}?c={value}&f=json"
     with pytest.raises(QueryRefused, match="needs a condition = or in on code"):
         build(Condition(CODE_FIELD._replace(type="integer"), ">", 1), url=url)
