@@ -120,6 +120,16 @@ def derive_forwarded_identifier(field: SourceField, value: str) -> str:
     return derive_identifier(field, number or value)
 
 
+def is_unreadable(identifier: str) -> bool:
+    """Return True for a resident field's value that is no number, and so is in nobody's log."""
+    return identifier.startswith(UNREADABLE_PREFIX)
+
+
+def describe_format(patterns: tuple[str, ...]) -> str:
+    """Say how to write a resident number, for an error that must not repeat the value."""
+    return f"write it in the format {' or '.join(patterns)}, without added blanks or punctuation"
+
+
 def remove_prefix(identifier: str) -> str:
     """Return the number in a result of `derive_identifier`."""
     return identifier.split(":", 1)[-1]

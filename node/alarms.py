@@ -104,6 +104,20 @@ ALARMS: dict[str, Explanation] = {
         "Correct the cells, then reload the node to check them again. A steward can instead "
         "accept their count by editing the dataset.",
     ),
+    "unreadable-number": Explanation(
+        "A service's response or a gateway's report had a value that should be a resident number, "
+        "but is none. The exchange was not stopped, and may be missing from that person's log.",
+        "Tell the data protection officer. Have the service or gateway write numbers without added "
+        "punctuation, or correct the operation's locators. The alarm ends 14 days after the last "
+        "occurrence.",
+    ),
+    "report-refused": Explanation(
+        "The node refused a gateway's report of an exchange that had already taken place. Unless "
+        "it was accepted later, the exchange has no receipt and is in nobody's access log.",
+        "Tell the data protection officer, and find the exchanges in the gateway's log. Send "
+        "corrected reports again. If the grant has ended or is used up, stop the gateway from "
+        "serving it. The alarm ends 14 days after the last occurrence.",
+    ),
     "usage-index-mismatch": Explanation(
         "This node recounted another department's usage index and got a different result. Both "
         "results are on the ledger.",

@@ -15,7 +15,14 @@ from shutil import copy
 import msgspec
 
 from ledger.codec import encode
-from ledger.genesis import EnrolledDepartment, FounderSignature, Genesis, GenesisFile, Setting
+from ledger.genesis import (
+    EnrolledDepartment,
+    FounderSignature,
+    Genesis,
+    GenesisFile,
+    ResidentNumber,
+    Setting,
+)
 from ledger.statements import genesis_statement
 from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
@@ -39,6 +46,7 @@ def bootstrap_cluster(
     token_days: int = 90,
     created_ms: int | None = None,
     pkcs11: Mapping[str, Pkcs11Uri] | None = None,
+    resident_number: ResidentNumber = RESIDENT_NUMBER,
 ) -> None:
     """Create the keys, configuration, genesis and tokens of every department.
 
@@ -85,7 +93,7 @@ def bootstrap_cluster(
         departments=tuple(enrolled),
         voters=tuple(sorted(entry.nodes[0].node_id for entry in voting)),
         settings=tuple(sorted(settings, key=lambda entry: entry.name)),
-        resident_number=RESIDENT_NUMBER,
+        resident_number=resident_number,
     )
     genesis_bytes = encode(genesis)
     statement = genesis_statement(sha256(genesis_bytes).digest())

@@ -152,7 +152,7 @@ class Sampler:
             case "string" if "pattern" in schema:
                 return _find_match(schema["pattern"])
             case "string":
-                return "a" * schema.get("minLength", 1)
+                return "1" * schema.get("minLength", 1)  # also valid as a resident number
         return max(1, schema.get("minimum", 1))
 
 

@@ -43,7 +43,7 @@ SERVICE = Service(
     xroad_id=PROVIDER,
 )
 
-DETAILS = "<p:personDetails><p:ssn>1235</p:ssn></p:personDetails>"
+DETAILS = "<p:personDetails><p:ssn>SYN-1235</p:ssn></p:personDetails>"
 
 
 def build_envelope(body: str = DETAILS, header: str = "", version: Version = "1.1") -> bytes:

@@ -5,6 +5,8 @@
 | afterwards          | `ReceiptImporter`     | only the contract's, because a refusal would |
 |                     |                       | hide the exchange from its data subjects     |
 | beforehand          | `ExternalAuthorizer`  | also hours, rate, exact quotas, persons      |
+
+A report that is refused afterwards, or lists a value that is no resident number, raises an alarm.
 """
 
 import hmac
@@ -15,7 +17,7 @@ from itertools import chain
 
 from msgspec.structs import replace
 
-from common.identifiers import derive_forwarded_identifier
+from common.identifiers import derive_forwarded_identifier, is_unreadable
 from contracts.access_modes import accessed_fields, find_mode_refusal
 from contracts.catalogue import Dataset, Query, ReceiptMode, get_dataset, get_subject_fields
 from contracts.exchanges import (
@@ -68,6 +70,11 @@ class ExternalAccess:
     mode: ReceiptMode
     subjects: Mapping[str, frozenset[str]]
 
+    @property
+    def has_unreadable_number(self) -> bool:
+        """Whether a subject should be a resident number, but is none."""
+        return any(map(is_unreadable, self.subjects))
+
 
 @dataclass(frozen=True, slots=True)
 class PreparedReceipt:
@@ -82,7 +89,7 @@ def convert_subjects(view: View, dataset: Dataset, exchange: Report) -> Report:
     """Return a gateway's report with the identifiers to tag, so that auditors convert nothing.
 
     Raises:
-        ExchangeRefused: A subject field is unknown, or an identifier is blank or too long.
+        ExchangeRefused: A subject field is unknown, or a local number is blank or too long.
     """
     fields = get_subject_fields(dataset, get_patterns(view))
     converted: dict[str, list[str]] = {}
@@ -91,10 +98,12 @@ def convert_subjects(view: View, dataset: Dataset, exchange: Report) -> Report:
             raise ExchangeRefused(
                 "invalid-report", "subjects: the dataset has no such subject field"
             )
-        if not number.strip():
-            raise ExchangeRefused("invalid-report", "subjects: an identifier is blank")
         identifier = derive_forwarded_identifier(fields[name], number)
-        if len(identifier) > TEXT_LENGTH_MAX:
+        if is_unreadable(identifier):  # A refusal would hide the exchange from the other subjects.
+            identifier = identifier[:TEXT_LENGTH_MAX]
+        elif not number.strip():
+            raise ExchangeRefused("invalid-report", "subjects: an identifier is blank")
+        elif len(identifier) > TEXT_LENGTH_MAX:
             raise ExchangeRefused("invalid-report", "subjects: an identifier is too long")
         converted.setdefault(name, []).append(identifier)
     if isinstance(exchange.subjects, dict):

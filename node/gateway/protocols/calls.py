@@ -31,15 +31,18 @@ def parse_request(
 
     Raises:
         CallRefused: `unknown-operation`, or `invalid-call` if the service could read another
-            operation from the request, if a locator cannot read it, or if it has undeclared parts
-            that the operation refuses.
+            operation from the request, if a locator cannot read it or finds a value that is no
+            resident number, or if it has undeclared parts that the operation refuses.
     """
     assert dataset.service is not None
     check_request_headers(request)
     check_base_url(request.base_url)
     is_soap = dataset.service.protocol == "soap"
     try:
-        match = (soap if is_soap else rest).match_request(dataset.service, request)
+        if is_soap:
+            match = soap.match_request(dataset.service, request)
+        else:
+            match = rest.match_request(dataset.service, request, patterns)
     except (InvalidJson, InvalidXml) as error:
         raise invalid_call(str(error)) from None
     _check_declared(dataset, match)

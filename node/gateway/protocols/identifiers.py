@@ -2,7 +2,12 @@
 
 import re
 
-from common.identifiers import NumberFormat, derive_forwarded_identifier
+from common.identifiers import (
+    NumberFormat,
+    derive_forwarded_identifier,
+    describe_format,
+    is_unreadable,
+)
 from contracts.catalogue import Dataset, SourceField, get_subject_fields
 from node.gateway.protocols.json import Number
 from node.gateway.protocols.messages import CallRefused, invalid_call
@@ -12,6 +17,7 @@ _UNUSUAL_NUMBER = re.compile(
     r"(?![0-9]+\Z)(?:\+?[0-9][0-9_]*(?:\.[0-9]*)?(?:e[+-]?[0-9]+)?|0x[0-9a-f]+)", re.IGNORECASE
 )
 _EXACT_INTEGER_MAX = 2**53 - 1  # JavaScript rounds larger ones (RFC 7493 §2.2).
+_LIST_SEPARATOR = re.compile(r"[,;|\s]+")
 
 _FHIR_TOKEN = re.compile(r"(?:[a-z]+:[\w:/.-]+)?\|([^|,]*)")
 _FHIR_REFERENCE = re.compile(
@@ -39,13 +45,12 @@ def get_subject_field(dataset: Dataset, patterns: tuple[str, ...]) -> SourceFiel
 def read_named_identifiers(field: SourceField, source: str, value: object) -> list[str]:
     """Return the identifiers to tag for a value of a request.
 
-    Patterns and expressions are not evaluated, so the persons whom they match are not found.
-
     Args:
         source: The parameter, header or expression that selected the value.
 
     Raises:
-        CallRefused: The value is a number that services read in different ways.
+        CallRefused: The value is a number that services read in different ways. Or it should be a
+            resident number and is none, so that the service could find a person who gets no entry.
     """
     if isinstance(value, Number):
         if not value.text.isdigit() or value > _EXACT_INTEGER_MAX:
@@ -56,23 +61,49 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
         if value.startswith(f"{source}='"):  # OData's long form of a key
             value = value.removeprefix(f"{source}=")
         tokens = value.split(",")
-        values = list(tokens) if all(map(_FHIR_TOKEN.fullmatch, tokens)) else [value]
-    numbers = [read_number(each) for each in values]
-    for number in numbers:
+        is_fhir = all(map(_FHIR_TOKEN.fullmatch, tokens))
+        values = list(tokens) if is_fhir else split_list(field, value)
+    identifiers = []
+    for each in values:
+        number = read_number(each)
         # An official number can look like one with an exponent, such as Finland's 010124E1234.
         if _UNUSUAL_NUMBER.fullmatch(number) and not NumberFormat(field.patterns).is_official(
             number
         ):
             raise _ambiguous_number(source)
-    return [
-        derive_forwarded_identifier(field, each) for each in numbers if 0 < len(each) <= _LENGTH_MAX
-    ]
+        if hides_resident(field, each):
+            raise invalid_call(
+                f"{source} must be a resident number; {describe_format(field.patterns)}"
+            )
+        if 0 < len(number) <= _LENGTH_MAX:
+            identifiers.append(derive_forwarded_identifier(field, number))
+    return identifiers
+
+
+def split_list(field: SourceField, value: object) -> list[object]:
+    """Return the items of a string that lists resident numbers, or else only the value itself."""
+    if not isinstance(value, str) or field.subject_kind != "resident":
+        return [value]
+    items = [each for each in _LIST_SEPARATOR.split(value) if each]
+    # With their leading zeros restored, the groups of `9999 90 019` would be three other persons.
+    parse = NumberFormat(field.patterns).parse
+    is_list = len(items) > 1 and all(parse(read_number(each), pad=False) for each in items)
+    return list(items) if is_list else [value]
+
+
+def hides_resident(field: SourceField, value: object) -> bool:
+    """Return True if a value should be a resident number, but is neither that nor empty."""
+    value = _unwrap_identifier(value)
+    is_empty = not value.strip() if isinstance(value, str) else value in (None, [], {})
+    if is_empty or field.subject_kind != "resident":
+        return False
+    number = read_number(value)
+    return len(number) > _LENGTH_MAX or is_unreadable(derive_forwarded_identifier(field, number))
 
 
 def read_number(value: object) -> str:
     """Return the number in printable text, an integer or a FHIR Identifier, or else ""."""
-    if isinstance(value, dict) and _is_fhir_identifier(value):
-        value = value.get("value")
+    value = _unwrap_identifier(value)
     if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
         value = value.text
     if not isinstance(value, str) or not value.strip() or not value.strip().isprintable():
@@ -86,8 +117,11 @@ def _ambiguous_number(source: str) -> CallRefused:
     )
 
 
-def _is_fhir_identifier(value: dict[str, object]) -> bool:
-    return bool(value.keys() & {"system", "value"}) and all(map(_FHIR_MEMBER.fullmatch, value))
+def _unwrap_identifier(value: object) -> object:
+    """Return the `value` of a FHIR Identifier, and anything else unchanged."""
+    if not isinstance(value, dict) or not value.keys() & {"system", "value"}:
+        return value
+    return value.get("value") if all(map(_FHIR_MEMBER.fullmatch, value)) else value
 
 
 def _unwrap(text: str) -> str:

@@ -4,13 +4,18 @@ The response is never changed or refused because of its body. If no locator can 
 is still counted in everybody's access log.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from common.identifiers import derive_forwarded_identifier
 from contracts.catalogue import Dataset
 from contracts.services import Operation
 from node.gateway.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
-from node.gateway.protocols.identifiers import get_subject_field, read_number
+from node.gateway.protocols.identifiers import (
+    get_subject_field,
+    hides_resident,
+    read_number,
+    split_list,
+)
 from node.gateway.protocols.json import InvalidJson, find_values
 from node.gateway.protocols.multipart import InvalidMultipart, parse_first_part
 from node.gateway.protocols.xml import InvalidXml, XmlDocument
@@ -32,6 +37,7 @@ def find_subjects(
     *,
     patterns: tuple[str, ...],
     parse_bytes_max: int,
+    on_unreadable: Callable[[], None] = lambda: None,
 ) -> tuple[set[str], Iterator[bytes]]:
     """Return the identifiers to tag for a response of any status, and its whole body again.
 
@@ -39,6 +45,7 @@ def find_subjects(
         body: Without any content coding.
         patterns: Those of the resident number.
         parse_bytes_max: Larger documents are not read. Attachments do not count.
+        on_unreadable: Called once if a value should be a resident number, but is none.
     """
     media_type = get_media_type(content_type)
     syntax = "xml" if media_type == _MULTIPART else get_syntax(content_type)
@@ -56,9 +63,11 @@ def find_subjects(
         if "xml" in expressions:
             values += _find_in_xml(start, content_type, expressions["xml"])
     field = get_subject_field(dataset, patterns)
-    numbers = [
-        each for each in map(read_number, values) if each and not each.endswith(_SENTENCE_ENDS)
-    ]
+    values = [each for each in values if not read_number(each).endswith(_SENTENCE_ENDS)]
+    values = [item for each in values for item in split_list(field, each)]
+    if any(hides_resident(field, each) for each in values):
+        on_unreadable()
+    numbers = filter(None, map(read_number, values))
     return {derive_forwarded_identifier(field, each) for each in numbers}, body
 
 
@@ -70,7 +79,7 @@ def _find_in_json(data: bytes, content_type: str, expressions: list[str]) -> lis
         return []
 
 
-def _find_in_xml(data: bytes, content_type: str, expressions: list[str]) -> list[str]:
+def _find_in_xml(data: bytes, content_type: str, expressions: list[str]) -> list[object]:
     try:
         if get_media_type(content_type) == _MULTIPART:
             root = parse_first_part(content_type, data)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from urllib.parse import unquote, unquote_plus
 
+from common.identifiers import NumberFormat
 from contracts.service_rules import erase_variable_names, may_allow_slashes
 from contracts.services import Operation, Service, SubjectLocator
 from node.gateway.protocols.bodies import (
@@ -45,7 +46,8 @@ _ENCODED_ALPHANUMERIC = re.compile(r"%(?:3[0-9]|[46][1-9a-f]|[57][0-9a])", re.IG
 _UNSAFE_SEGMENT = re.compile(
     r"[\\;?\x00-\x1f\x7f]|%(?:[0-9a-f]{2}|u)|\A[.\s]+(?:#|\Z)", re.IGNORECASE
 )
-_FORMAT_SUFFIX = re.compile(r"\.(?:json|xml|api|html|csv|yaml|pdf)\Z")
+_FORMAT_SUFFIX = re.compile(r"(?<=\S)\.(?:json|xml|api|html|csv|yaml|pdf)\Z")
+_ARRAY_SUFFIX = re.compile(r"\[[0-9]*\]\Z")
 _TEMPLATE_PARAMETER = re.compile(r"\{([^{}]+)\}")
 _RESERVED_NAMES = ("_method", "_charset")  # As folded by `fold_name`.
 _RESERVED_UNLESS_DECLARED = re.compile(r"_(url|path|route)|restroute|accesstoken|\$httpheaders")
@@ -99,8 +101,13 @@ def _is_described(service: Service, method: str, path: str) -> bool:
     return True
 
 
-def match_request(service: Service, request: HttpRequest) -> OperationMatch:
+def match_request(
+    service: Service, request: HttpRequest, patterns: tuple[str, ...] = ()
+) -> OperationMatch:
     """Find a request's operation, where it names persons, and what is undeclared in it.
+
+    Args:
+        patterns: Those of the resident number.
 
     Raises:
         CallRefused, InvalidJson, InvalidXml: The request matches no operation, or the service could
@@ -115,6 +122,7 @@ def match_request(service: Service, request: HttpRequest) -> OperationMatch:
     candidates = _match_operations(service, request.method, segments)
     body = _read_body(candidates, request)
     operation = _discriminate(candidates, body)
+    _check_delimiters(operation, segments, NumberFormat(patterns))
     _check_readings(service, operation, segments)
     if operation.allows_slashes:
         _check_subpaths(service, operation, _split_at_slashes(segments))
@@ -151,16 +159,39 @@ def _split_at_slashes(segments: Sequence[str]) -> list[str]:
     return unicodedata.normalize("NFKC", "/".join(segments)).split("/")
 
 
+def _check_delimiters(operation: Operation, segments: Sequence[str], numbers: NumberFormat) -> None:
+    """Refuse `%2F` and `%23`, which could lead to a route that the description does not have.
+
+    They pass in a parameter with declared slashes. So does the slash of an official resident
+    number, which could not be sent otherwise.
+    """
+    fixed = segments[: operation.path.count("/") - 1] if operation.allows_slashes else segments
+    for segment in segments if operation.closed else fixed:
+        text = unicodedata.normalize("NFKC", segment)
+        has_slash = "/" in text and segment in fixed
+        if "#" in text or (has_slash and not numbers.parse(_FORMAT_SUFFIX.sub("", segment))):
+            detail = (
+                f"%2F and %23 are refused in {operation.path}, as they could reach other routes"
+            )
+            if may_allow_slashes(operation) and not operation.allows_slashes:
+                detail += f". {_explain_slashes(operation)}"
+            raise invalid_call(detail)
+
+
+def _explain_slashes(operation: Operation) -> str:
+    return (
+        f"If the last parameter of {operation.path} has slashes, the provider's steward can allow "
+        f"them with: concordat dataset declare SERVICE --operation {operation.name} --slashes"
+    )
+
+
 def _check_readings(service: Service, operation: Operation, segments: Sequence[str]) -> None:
     """Refuse a path that a server or proxy could route to another described path.
 
     Some read `%2F` as a slash, and some end the path at `%23`.
     """
     decoded = _split_at_slashes(segments)
-    start, fragment_sign, _ = "/".join(decoded).partition("#")
-    fixed = segments[: operation.path.count("/") - 1] if operation.allows_slashes else segments
-    if operation.closed and (fragment_sign or len(_split_at_slashes(fixed)) > max(len(fixed), 1)):
-        raise invalid_call(f"{operation.name} is closed, so %2F and %23 are refused")
+    start = "/".join(decoded).partition("#")[0]
     for reading in {tuple(segments), tuple(decoded), tuple(start.split("/"))}:
         if path := _find_competing_path(service, operation, reading):
             raise invalid_call(f"the service could take this path for {path}")
@@ -274,12 +305,8 @@ def _match_operations(service: Service, method: str, segments: Sequence[str]) ->
         undeclared = next(each for each in candidates if not each.allows_slashes)
         if not may_allow_slashes(undeclared):
             raise
-        raise CallRefused(
-            refusal.code,
-            f"{refusal.detail}. If the last parameter of {undeclared.path} has slashes, the "
-            "provider's steward can allow them with: concordat dataset declare SERVICE "
-            f"--operation {undeclared.name} --slashes",
-        ) from None
+        detail = f"{refusal.detail}. {_explain_slashes(undeclared)}"
+        raise CallRefused(refusal.code, detail) from None
 
 
 def _find_described_prefix(service: Service, segments: Sequence[str]) -> list[str]:
@@ -485,8 +512,23 @@ def _find_values(
     if location == "xml" and body.syntax == "xml":
         return list(body.document.find_values(expression))
     if location == "json" and body.syntax in ("json", "form"):
-        return find_values(body.document, expression)
+        return _find_in_document(body, expression)
     return []
+
+
+def _find_in_document(body: Body, expression: str) -> list[object]:
+    """Also find a single value in place of an array, and the form fields `id[]` and `id[0]`."""
+    values = find_values(body.document, expression)
+    if not values and expression.endswith("[*]"):
+        values = find_values(body.document, expression.removesuffix("[*]"))
+    if body.syntax == "form":
+        arrays: dict[str, list[object]] = {}
+        for name, value in body.members.items():
+            if suffix := _ARRAY_SUFFIX.search(name):
+                items = value if isinstance(value, list) else [value]
+                arrays.setdefault(name[: suffix.start()], []).extend(items)
+        values += find_values(arrays, expression)
+    return values
 
 
 def _find_in_path(operation: Operation, name: str, path: str) -> Iterator[str]:
@@ -503,9 +545,16 @@ def _find_in_query(
 ) -> Iterator[str]:
     parameter = next(each for each in operation.parameters if each.name == name)
     delimiter = parameter.delimiter
-    for encoded in query.get(name, ()):
+    others = {each.name for each in operation.parameters} - {name}
+    # Frameworks also read `ID` and `id[]` as `id`.
+    spellings = [each for each in query if _fold_item(each) == _fold_item(name)]
+    for encoded in (value for each in spellings if each not in others for value in query[each]):
         value = percent_decode(encoded.replace("+", " "))
         yield from value.split(delimiter) if delimiter else [value]
+
+
+def _fold_item(name: str) -> str:
+    return fold_name(_ARRAY_SUFFIX.sub("", name))
 
 
 def fold_parameter(name: str) -> str:

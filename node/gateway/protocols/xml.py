@@ -75,17 +75,22 @@ class XmlDocument:
             if scheme != "cid" or not is_attached:
                 raise InvalidXml("xop:Include must refer to an attachment, as cid:CONTENT-ID")
 
-    def find_values(self, expression: str) -> list[str]:
+    def find_values(self, expression: str) -> list[object]:
         """Return the nonempty values that an XPath 1.0 expression selects, without outer spaces.
 
+        An element that has children is no string, so `...` stands for it, unless it only wraps
+        another selected element.
+
         Args:
-            expression: Selects elements, attributes or text. Namespaces are ignored, and so are
-                elements that have children.
+            expression: Selects elements, attributes or text. Namespaces are ignored.
 
         Raises:
             InvalidXml: The expression does not select nodes, or the document has references.
         """
-        values = (_read_value(each).strip() for each in self._select(expression))
+        selected = self._select(expression)
+        elements = (each for each in selected if isinstance(each, Element))
+        wrappers = {ancestor for each in elements for ancestor in each.iterancestors()}
+        values = (_read_value(each, is_wrapper=each in wrappers) for each in selected)
         return [value for value in values if value]
 
     def _select(self, expression: str) -> list[object]:
@@ -135,10 +140,13 @@ def read_text(element: Element) -> str:
     return element.text or ""
 
 
-def _read_value(selected: object) -> str:
-    if isinstance(selected, Element):
-        return "" if get_children(selected) else str(selected.xpath("string()"))
-    return str(selected) if isinstance(selected, str) else ""
+def _read_value(selected: object, *, is_wrapper: bool) -> object:
+    if not isinstance(selected, Element):
+        return selected.strip() if isinstance(selected, str) else ""
+    if is_wrapper and not selected.xpath("text()[normalize-space()]"):
+        return ""
+    text = str(selected.xpath("string()")).strip()
+    return ... if text and get_children(selected) else text
 
 
 def _check_not_overridden(element: Element, *, has_value: bool) -> None:

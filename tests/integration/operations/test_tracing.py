@@ -17,7 +17,7 @@ from support.write_load import wait_for
 
 pytestmark = pytest.mark.slow
 
-PERSON, BROKEN = "SYN-7701", "SYN-7702"
+PERSON, BROKEN, UNKNOWN = "SYN-7701", "SYN-7702", "SYN-7703"
 APP_TOKEN = "service-desk-app"
 PARENT = "b7ad6b7169203331"
 SERVICE = "/v1/services/registry/residence"
@@ -106,7 +106,8 @@ def send_requests(app: Application) -> None:
     assert app.look_up("bad row", BROKEN) >= 400
     called = app.send("call", f"{SERVICE}/residents/{PERSON}", token=APP_TOKEN)
     assert called.json()["name"] == "Canary Name"
-    assert app.send("unknown person", f"{SERVICE}/residents/canary-unknown").status_code == 404
+    assert app.send("unknown person", f"{SERVICE}/residents/{UNKNOWN}").status_code == 404
+    assert app.send("no number", f"{SERVICE}/residents/canary-number").status_code == 400
     move = {"id_number": PERSON, "address": "1 Canary Lane"}
     first, second = (app.send(name, f"{SERVICE}/moves", move) for name in ("write", "write again"))
     assert first.json() == second.json() == {"reference": "M-0001"}, "the trace is not in the key"
@@ -187,13 +188,13 @@ def test_spans_name_the_dataset_and_the_error_code(traffic: Traffic) -> None:
 
 
 def test_no_canary_reaches_the_collector_or_the_log(traffic: Traffic) -> None:
-    for request in ("bad row", "unknown person", "search", "no route", "invalid"):
+    for request in ("bad row", "unknown person", "no number", "search", "no route", "invalid"):
         assert traffic.get_spans(request), request
     for needle in ("canary", "203.0.113.77", "127.0.0.1", "1987-06-05", "developer-", "select "):
         assert needle.encode() not in traffic.raw.lower()
     logged = [json.loads(line) for line in traffic.log.splitlines() if line.startswith("{")]
     assert "canary" not in traffic.log.lower()
-    for number in (PERSON, BROKEN):
+    for number in (PERSON, BROKEN, UNKNOWN):
         assert number.encode() not in traffic.raw and number not in traffic.log
     assert not [line for line in logged if "trac" in line["event"]]
 

@@ -109,8 +109,8 @@ def test_calls_that_avoid_an_entry_are_counted_and_the_log_is_not_called_complet
     calls: dict[str, Any] = {
         f"/residents/{ADA}?fields=diagnosis": {"spouse": {"diagnosis": "asthma"}},
         f"/residents/{ADA}?$expand=household": {"household": [record_of_ben]},
-        "/residents/export": [record_of_ben],
-        "/residents?ssn=neq.0": [record_of_ben],
+        "/residents": [record_of_ben],
+        "/residents?name=neq.0": [record_of_ben],
     }
 
     async def scenario(pair: Pair, service: RegistryService) -> None:

@@ -167,7 +167,7 @@ def test_person_is_found_in_a_schema_beside_the_wsdl(api: Api) -> None:
 
 
 @pytest.mark.slow
-def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
+def test_null_identifier_and_deep_object_pass(api: Api) -> None:
     result = content(record("name"))
     permit = record("company", bsn={"type": ["string", "null"]})
     free_form = {"type": "object", "additionalProperties": {"type": "string"}}
@@ -176,14 +176,12 @@ def test_null_identifier_deep_object_and_encoded_slash_pass(api: Api) -> None:
         {
             "/permits": {"post": operation("create_permit", result, body=permit)},
             "/houses": {"get": operation("list_houses", result, deep)},
-            "/cases/{number}": {"get": operation("get_case", result, parameter("number", "path"))},
         },
         "--identifier=bsn",
     )
     api.grant()
     api.assert_same("POST", "/permits", json={"company": "Example Ltd", "bsn": None})
     api.assert_same("GET", "/houses?filter%5Bstreet%5D=Sample")
-    api.assert_same("GET", "/cases/2026%2F42")
 
 
 @pytest.mark.slow

@@ -96,20 +96,16 @@ def test_token_may_have_the_scheme_token(provider: Provider, files: str) -> None
     assert provider.call(files, "GET", "/raw/a", auth=None, headers=headers).status_code == 200
 
 
-def test_encoded_number_sign_is_forwarded(provider: Provider, files: str) -> None:
-    response = provider.call(files, "GET", "/raw/Form%20%231.txt")
-    assert response.json() == {"target": "/api/raw/Form%20%231.txt"}
-
-
 def test_slashes_pass_once_declared_but_reach_no_unpublished_path(
     provider: Provider, files: str
 ) -> None:
-    refused = provider.call(files, "GET", "/raw/docs/b.txt")
-    assert refused.status_code == 404 and "--operation raw --slashes" in refused.text
+    statuses = {"/raw/docs/b.txt": 404, "/raw/2026%2F42": 400, "/raw/Form%20%231.txt": 400}
+    for path, status in statuses.items():
+        refused = provider.call(files, "GET", path)
+        assert refused.status_code == status and "--operation raw --slashes" in refused.text
     provider.gateway.run(PROVIDER, "dataset", "declare", files, "--operation=raw", "--slashes")
-    assert provider.call(files, "GET", "/raw/docs/b.txt").json() == {
-        "target": "/api/raw/docs/b.txt"
-    }
+    for path in statuses:
+        assert provider.call(files, "GET", path).json() == {"target": f"/api{path}"}
     assert provider.call(files, "GET", "/raw/docs/owner").status_code == 404
 
 

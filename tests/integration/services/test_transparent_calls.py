@@ -52,11 +52,11 @@ async def write_is_not_repeated_under_another_base_url(app: Application) -> None
 
 
 async def link_can_be_resolved_or_appended_to_the_base_url(app: Application) -> None:
-    app.set_reply(Reply({"next": "/api/residents/2"}))
+    app.set_reply(Reply({"next": "/api/residents/SYN-0002"}))
     link = (await app.http.get(URL)).json()["next"]
     for url in (link, BASE + link):
         await app.http.get(url)
-    assert [each.target for each in app.service.received[1:]] == ["/api/residents/2"] * 2
+    assert [each.target for each in app.service.received[1:]] == ["/api/residents/SYN-0002"] * 2
 
 
 async def parameter_of_the_source_cannot_be_overridden(app: Application) -> None:

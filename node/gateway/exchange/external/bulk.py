@@ -55,6 +55,7 @@ from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import LeafIndex
+from node.alarms import Alarm
 from node.gateway.exchange.batcher import (
     ACTOR,
     ATTEMPTS_MAX,
@@ -133,11 +134,16 @@ _Entry = TypeVar("_Entry", StreamEntry, _PreparedEntry)
 
 @dataclass(frozen=True, slots=True)
 class RefusedStreamEntry:
-    """A stream entry that was not recorded, with the reason."""
+    """A stream entry that was not recorded, with the reason.
+
+    Attributes:
+        grant_id: Empty if the entry was refused before its grant was found.
+    """
 
     position: int
     code: str
     detail: str
+    grant_id: bytes = b""
 
 
 @dataclass(slots=True)
@@ -148,6 +154,7 @@ class ImportResult:
         known: Entries that were already on the ledger, or duplicate an earlier entry.
         listed_refusals: The first `REFUSALS_LISTED_MAX` refused entries.
         duplicates: Number of duplicates of each entry that is still pending, by position.
+        new_causes: The grant id and code of the refusals since the last time slice ended.
     """
 
     received: int = 0
@@ -156,6 +163,7 @@ class ImportResult:
     refused: int = 0
     listed_refusals: list[RefusedStreamEntry] = field(default_factory=list)
     duplicates: Counter[int] = field(default_factory=Counter)
+    new_causes: set[tuple[bytes, str]] = field(default_factory=set)
 
     def accept(self, entries: Sequence[_PreparedEntry]) -> None:
         """Count entries that the ledger has accepted."""
@@ -163,11 +171,14 @@ class ImportResult:
         if self.duplicates:
             self.known += sum(self.duplicates.pop(entry.position, 0) for entry in entries)
 
-    def refuse(self, position: int, code: str, detail: str) -> None:
+    def refuse(
+        self, entry: StreamEntry | _PreparedEntry | RefusedStreamEntry, code: str, detail: str
+    ) -> None:
         """Count a refused entry and its duplicates, and list it if the list is not full."""
-        self.refused += 1 + self.duplicates.pop(position, 0)
+        self.refused += 1 + self.duplicates.pop(entry.position, 0)
+        self.new_causes.add((entry.grant_id, code))
         if len(self.listed_refusals) < REFUSALS_LISTED_MAX:
-            self.listed_refusals.append(RefusedStreamEntry(position, code, detail))
+            self.listed_refusals.append(RefusedStreamEntry(entry.position, code, detail))
 
 
 class ImportInterrupted(Exception):
@@ -251,6 +262,10 @@ class BulkImporter(ABC):
         del entry
         return True
 
+    async def _announce_refusals(self, causes: Collection[tuple[bytes, str]]) -> None:
+        """Raise alarms for refusals that hide an exchange, given their grant ids and codes."""
+        del causes
+
     async def import_stream(
         self, entries: AsyncIterator[list[StreamEntry | RefusedStreamEntry]], *, actor: str
     ) -> ImportResult:
@@ -302,6 +317,8 @@ class BulkImporter(ABC):
         finally:
             await asyncio.gather(*self._in_flight, return_exceptions=True)
             self._in_flight.clear()
+            causes, result.new_causes = result.new_causes, set()
+            await self._announce_refusals(causes)
 
     async def _fill_batch(
         self, part: Sequence[StreamEntry | RefusedStreamEntry], batch: _Batch, result: ImportResult
@@ -320,7 +337,7 @@ class BulkImporter(ABC):
         recorded = self._journal.find_recorded(self._side, exchange_ids)
         for index, entry in enumerate(part):
             if isinstance(entry, RefusedStreamEntry):
-                result.refuse(entry.position, entry.code, entry.detail)
+                result.refuse(entry, entry.code, entry.detail)
                 continue
             exchange_id = entry.exchange_id
             batched = batch.entries.get(exchange_id)
@@ -338,7 +355,7 @@ class BulkImporter(ABC):
                 result.known += 1
             else:
                 detail = "the exchange is already known with different content"
-                result.refuse(entry.position, "content-mismatch", detail)
+                result.refuse(entry, "content-mismatch", detail)
         return ()
 
     async def _start_batch(self, batch: _Batch, result: ImportResult, actor: str) -> None:
@@ -411,7 +428,7 @@ class BulkImporter(ABC):
             if rejection is None:
                 remaining.append(entry)
             else:
-                result.refuse(entry.position, rejection.code, rejection.detail)
+                result.refuse(entry, rejection.code, rejection.detail)
         await self._submit_entries(remaining, result, actor, attempts - 1)
 
     def _predict_rejections(
@@ -582,18 +599,35 @@ class ReceiptImporter(BulkImporter):
                         resolve_access(view, grant, dataset, entry.report, entry.exchange_id)
                     )
                 except ExchangeRefused as error:
-                    result.refuse(entry.position, error.code, error.detail)
+                    result.refuse(entry, error.code, error.detail)
                     del pending[entry.position]
             receipts = await self._preparer.prepare(grant, dataset, accesses)
         except ExchangeRefused as error:
-            for position in pending:
-                result.refuse(position, error.code, error.detail)
+            for entry in pending.values():
+                result.refuse(entry, error.code, error.detail)
             return []
+        # Before the receipts, because a stream that is resent after a crash skips them.
+        if any(each.has_unreadable_number for each in accesses):
+            detail = self._describe_grant(grant_id)
+            await self._raise(Alarm("unreadable-number", detail, self._author.department))
         await self._vault.exchange_journal.begin([each.vault_entry for each in receipts])
         return [
             _PreparedEntry(position, grant_id, each.receipt, each.terms)
             for position, each in zip(pending, receipts, strict=True)
         ]
+
+    async def _announce_refusals(self, causes: Collection[tuple[bytes, str]]) -> None:
+        for grant_id, code in sorted(causes):
+            detail = f"{self._describe_grant(grant_id)}, {code}" if grant_id else code
+            await self._raise(Alarm("report-refused", detail, self._author.department))
+
+    def _describe_grant(self, grant_id: bytes) -> str:
+        grant = get_grant(self._node.view(), grant_id)
+        assert grant is not None, "the route has found the grant"
+        return f"{grant.request.dataset_name}, grant {grant_id.hex()[:16]}"
+
+    async def _raise(self, alarm: Alarm) -> None:
+        await in_thread(partial(self._vault.alarms.record, alarm, now_ms=self._node.clock.now_ms()))
 
     def _matches_recorded(self, entry: StreamEntry) -> bool:
         assert entry.report is not None, "a provider's stream has no acknowledgements"
@@ -630,7 +664,7 @@ class AcknowledgementImporter(BulkImporter):
         if grant.consumer != self._author.department:
             for entry in entries:
                 detail = f"the consumer of this grant is {grant.consumer}"
-                result.refuse(entry.position, "not-the-consumer", detail)
+                result.refuse(entry, "not-the-consumer", detail)
             return []
         items = await in_thread(
             lambda: [self.build_acknowledgement(grant, entry.exchange_id) for entry in entries]
@@ -638,7 +672,7 @@ class AcknowledgementImporter(BulkImporter):
         prepared = []
         for entry, item in zip(entries, items, strict=True):
             if item is None:
-                result.refuse(entry.position, "no-receipt", "the exchange has no receipt")
+                result.refuse(entry, "no-receipt", "the exchange has no receipt")
             else:
                 prepared.append(_PreparedEntry(entry.position, grant_id, item))
         return prepared

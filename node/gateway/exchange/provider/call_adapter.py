@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
@@ -31,6 +31,7 @@ class CallAdapter(Adapter):
         patterns: Those of the resident number.
         rewriter: Translates links, or None if they stay as they are.
         stopping: Interrupts a response of more than one chunk when the node stops.
+        on_unreadable: See `find_subjects`. It may block.
 
     Attributes:
         status: The response's status code, once it has arrived.
@@ -49,6 +50,7 @@ class CallAdapter(Adapter):
         rewriter: UrlRewriter | None,
         limits: LimitsSection,
         stopping: threading.Event,
+        on_unreadable: Callable[[], None],
     ) -> None:
         operation = parsed.operation
         super().__init__(
@@ -64,6 +66,7 @@ class CallAdapter(Adapter):
         self._rewriter = rewriter
         self._limits = limits
         self._stopping = stopping
+        self._on_unreadable = on_unreadable
         context = {
             "Concordat-Consumer": request.consumer,
             "Concordat-Application": request.application,
@@ -133,6 +136,7 @@ class CallAdapter(Adapter):
             self._enforce_deadline(_translate_errors(response.body)),
             patterns=self._patterns,
             parse_bytes_max=self._limits.result_bytes_max,
+            on_unreadable=self._on_unreadable,
         )
         self.subjects = dict.fromkeys(self.named | found, frozenset([operation.name]))
         released = ReleasedResponse(head, body)

@@ -9,6 +9,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from urllib.parse import unquote_plus
 
 from contracts.catalogue import Dataset, get_dataset
@@ -18,6 +19,7 @@ from contracts.services import Call, parse_call
 from contracts.state import consumer_grants_list
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
+from node.alarms import Alarm
 from node.gateway.exchange.messages import (
     BODY_METHOD,
     INLINE_BODY_BYTES_MAX,
@@ -26,6 +28,7 @@ from node.gateway.exchange.messages import (
 )
 from node.gateway.exchange.provider.authorizer import AuthorizedRequest
 from node.gateway.exchange.provider.call_adapter import CallAdapter
+from node.gateway.exchange.vault.alarms import AlarmStore
 from node.gateway.protocols.bodies import split_query
 from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.headers import is_precondition
@@ -54,9 +57,10 @@ BODY_TIMEOUT_S = 60.0
 class CallReceiver:
     """Turns authorized requests into adapters, without trusting how the consumer parsed them."""
 
-    def __init__(self, *, node: Node, sources: SourceRegistry) -> None:
+    def __init__(self, *, node: Node, sources: SourceRegistry, alarms: AlarmStore) -> None:
         self._node = node
         self._sources = sources
+        self._alarms = alarms
         self._body_quota: FairQuota[tuple[str, str]] = FairQuota(0)
         self._stopping = threading.Event()
 
@@ -109,10 +113,16 @@ class CallReceiver:
                     rewriter=self._build_rewriter(dataset, source, request.consumer, call),
                     limits=limits,
                     stopping=self._stopping,
+                    on_unreadable=partial(self._raise_alarm, dataset, call.operation),
                 )
         finally:
             if fetched_bytes:
                 self._body_quota.release(owner, fetched_bytes)
+
+    def _raise_alarm(self, dataset: Dataset, operation: str) -> None:
+        detail = f"{dataset.publisher}/{dataset.offer.name}, operation {operation}"
+        alarm = Alarm("unreadable-number", detail, dataset.publisher)
+        self._alarms.record(alarm, now_ms=self._node.clock.now_ms())
 
     def _build_rewriter(
         self, dataset: Dataset, source: ServiceSource, consumer: str, call: Call

@@ -4,9 +4,11 @@ import asyncio
 import secrets
 
 from common.error_codes import is_failure
+from common.identifiers import describe_format
 from contracts.external_exchanges import Report, external_exchange_id
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
+from contracts.resident_number import get_patterns
 from ledger.codec import encode_for_peer
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
@@ -91,7 +93,11 @@ class ExternalAuthorizer:
         limits = grant.request.limits
         now_ms = self._node.ledger_clock.now_ms()
         self._check_terms(grant, exchange, time_ms=now_ms)
-        access = resolve_access(self._node.executed_view(), grant, dataset, exchange, exchange_id)
+        view = self._node.executed_view()
+        access = resolve_access(view, grant, dataset, exchange, exchange_id)
+        if access.has_unreadable_number:
+            detail = f"a subject is no resident number; {describe_format(get_patterns(view))}"
+            raise ExchangeRefused("invalid-report", detail)
         amount = Counts(0, exchange.rows, exchange.size_bytes)
         charged = Counts()
         raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))

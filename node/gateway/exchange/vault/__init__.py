@@ -34,6 +34,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
 | `h` dataset           | plaintext: the names of its unchecked fields                  |
+| `n`                   | plaintext: the alarms about past exchanges                    |
 | `#`                   | plaintext: `VERSION`                                          |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: the time of a copy, whose scopes may have expired  |
@@ -45,6 +46,7 @@ from pathlib import Path
 
 from node.errors import StoreMissing
 from node.gateway.exchange.vault.access_table import AccessTable
+from node.gateway.exchange.vault.alarms import AlarmStore
 from node.gateway.exchange.vault.documents import DocumentStore
 from node.gateway.exchange.vault.entries import EntryStore
 from node.gateway.exchange.vault.exchange_tags import ExchangeTagStore
@@ -170,6 +172,7 @@ class Vault:
         # How grants were used.
         self.field_usage = FieldUsageStore(storage, identity)
         self.charges = ChargeStore(storage, identity)
+        self.alarms = AlarmStore(store, alarms or Alarms())
         # What must not be released until a steward has answered.
         self.unchecked_fields = UncheckedFieldStore(storage)
         # Where to continue after a restart or a restore.

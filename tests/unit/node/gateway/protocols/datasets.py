@@ -13,6 +13,7 @@ PATTERNS = (
     "EE[0-9]",
     "A[0-9]",
     "A-[0-9]",
+    "SYN-[0-9]{4}",
     "[0-9]{6}[-+][0-9]{3}A",
 )
 """Those of the resident number."""

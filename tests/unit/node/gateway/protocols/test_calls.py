@@ -68,8 +68,9 @@ def test_unreadable_body_is_refused_only_if_it_has_a_locator(body: str, media_ty
     ["true", "null", '""', '"a\\u0007"', "{}", '{"$gt": "1"}', '[["1"]]', f'"{"a" * 201}"'],
     ids=lambda value: value[:12],
 )
-def test_value_that_is_no_identifier_passes_and_names_nobody(value: str) -> None:
-    assert parse("/persons?id=7", f'{{"id": {value}}}').subjects == ("7",)
+def test_value_that_is_no_local_number_passes_and_names_nobody(value: str) -> None:
+    patients = replace(DATASET, subject_kinds=(("id", "local"),))
+    assert parse("/persons?id=7", f'{{"id": {value}}}', dataset=patients).subjects == ("id:7",)
 
 
 def test_repeated_parameter_names_each_person() -> None:
@@ -78,7 +79,7 @@ def test_repeated_parameter_names_each_person() -> None:
 
 @pytest.mark.parametrize(
     ("written", "tagged"),
-    [("ee1", "EE1"), ("%20EE1", "EE1"), ("007", "7"), ("1E23", "1E23"), ("x", "not-a-number:x")],
+    [("ee1", "EE1"), ("%20EE1", "EE1"), ("007", "7"), ("1E23", "1E23")],
 )
 def test_call_is_forwarded_as_written_and_tags_the_official_spelling(
     written: str, tagged: str

@@ -97,7 +97,6 @@ def multipart(*parts: str) -> str:
     [
         ("GET /persons/a-1", "", JSON, "get", ("A-1",)),
         ("GET /persons/010101%2B123A", "", JSON, "get", ("010101+123A",)),
-        ("GET /persons/756.1234.5678.97", "", JSON, "get", ("not-a-number:756.1234.5678.97",)),
         ("GET /persons/all", "", JSON, "everybody", ()),
         ("GET /persons/1.json", "", JSON, "get", ("1",)),
         ("GET /persons?name=a;id=1", "", JSON, "list", ("1",)),
@@ -112,7 +111,7 @@ def multipart(*parts: str) -> str:
             "look_up",
             ("1", "2", "3"),
         ),
-        ("GET /a/2026%2F42", "", JSON, "first", ()),
+        ("GET /persons/850101%2F1234", "", JSON, "get", ("850101/1234",)),
         ("GET /persons?id=&name=%CD%F5&name=a;b", "", JSON, "list", ()),
         ("GET /persons?id=urn:oid:1.2%7Ca1,http://example.org/id|2", "", JSON, "list", ("2", "A1")),
         ("GET /persons?id=Patient/7", "", JSON, "list", ("7",)),
@@ -182,6 +181,9 @@ def test_upload_names_the_person_in_its_form() -> None:
         "/persons?access_token=1",
         "/a/1%2F..%2F..%2Fpersons",
         "/a/1%2Fnotes",
+        "/persons/756.1234.5678.97",
+        "/persons?id=urn:a%7C1,urn:a%7C",
+        "/persons?ids=1,%C3%9D2",
         "/persons?name=%00",
         "/persons?_method=DELETE",
         pytest.param("/persons?name=a" + "&" * 1000 + "id=1", id="ignored-by-express"),
@@ -328,8 +330,6 @@ def test_only_declared_headers_are_forwarded_and_never_credentials() -> None:
     [
         ("GET /persons/1?$expand=parents($top=1;$skip=1)", "", JSON),
         ("GET /persons?id=1&id__gt=0", "", JSON),
-        ("GET /persons?id=urn:a%7C1,urn:a%7C", "", JSON),
-        ("GET /persons?ids=1,%C3%9D2", "", JSON),
         ("GET /persons/1", "{}", JSON),
         ("POST /persons/1/photo", "x", "text/html"),
         ("POST /persons/1/photo", "x", ""),
@@ -341,12 +341,12 @@ def test_request_that_could_name_others_keeps_its_person(
     assert "1" in parse(line, body, media_type).call.subjects
 
 
-@pytest.mark.parametrize("path", ["/a/export", "/a/Export.csv", "/a/1%2Fhistory"])
+@pytest.mark.parametrize("path", ["/a/export", "/a/Export.csv"])
 def test_variable_does_not_reach_an_unpublished_path(path: str) -> None:
     assert DATASET.service is not None
     request = HttpRequest("GET", path, "", (), b"")
     assert parse_request(DATASET, request, PATTERNS).operation.name == "first"
-    service = replace(DATASET.service, unpublished_paths=("/a/export", "/a/{x}/history"))
+    service = replace(DATASET.service, unpublished_paths=("/a/export",))
     with pytest.raises(CallRefused):
         parse_request(replace(DATASET, service=service), request, PATTERNS)
 

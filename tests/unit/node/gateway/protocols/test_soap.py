@@ -101,7 +101,7 @@ def attach(envelope: bytes, root_type: str = 'application/xop+xml; type="text/xm
 )
 def test_a_request_is_matched_and_forwarded_unchanged(arguments: tuple[bytes, str]) -> None:
     parsed = parse(*arguments)
-    assert (parsed.call.operation, parsed.call.subjects) == ("person_details", ("1235",))
+    assert (parsed.call.operation, parsed.call.subjects) == ("person_details", ("SYN-1235",))
     assert (parsed.body, *dict(parsed.call.headers).values()) == arguments
 
 
@@ -215,7 +215,7 @@ def test_a_locator_may_point_into_the_header() -> None:
 def test_responses_faults_and_root_parts_are_searched() -> None:
     fault = build_envelope("<s:Fault><detail><ssn>7</ssn></detail></s:Fault>")
     assert respond(fault) == {"7"}
-    assert respond(attach(build_envelope(version="1.2")), MTOM) == {"1235"}
+    assert respond(attach(build_envelope(version="1.2")), MTOM) == {"SYN-1235"}
     assert respond(b"", "") == set()
 
 

@@ -19,7 +19,7 @@ def find(xml: str, expression: str = "//id") -> list[str]:
         ('<a xmlns:b="urn:b" b:id="1"/>', "/a/@id", ["1"]),
         (f'<a {XSI}><id xsi:nil="true"/></a>', "//id", []),
         ("<a><id> 1<!-- --><![CDATA[2]]></id><id> </id></a>", "//id", ["12"]),
-        ("<id>1<b>2</b></id>", "//id", []),
+        ("<id>1<b>2</b></id>", "//id", [...]),
         ("<a><id/><note><![CDATA[<!DOCTYPE html>]]></note></a>", "//id", []),
     ],
 )
