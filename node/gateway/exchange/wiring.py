@@ -24,6 +24,8 @@ from node.replication.credentials.identity import Identity
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.lifecycle import Lifecycle
 from node.system.files import make_private_directory
+from node.system.periodic import run_periodically
+from node.system.threads import in_thread
 
 
 class ConsumerComponents(NamedTuple):
@@ -54,6 +56,12 @@ def set_up_vault(lifecycle: Lifecycle, config: Config, identity: Identity) -> Va
         measure_fsync=partial(node.fsyncs.measure, "vault"),
     )
     lifecycle.resources.callback(vault.close)
+    vault.alarms.refresh(now_ms=node.clock.now_ms())
+
+    async def refresh_alarms() -> None:
+        await in_thread(partial(vault.alarms.refresh, now_ms=node.clock.now_ms()))
+
+    lifecycle.add_worker(partial(run_periodically, refresh_alarms, interval_s=60.0))
     return vault
 
 

@@ -121,7 +121,7 @@ def build_grant(name: str, proposal: ServiceProposal) -> dict[str, Any]:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     titles = {"registry": "Registry", "service-desk": "Service Desk"}
     with closing(Cluster(tmp_path_factory.mktemp("prism"), titles)) as nodes:
-        bootstrap_cluster(nodes)
+        bootstrap_cluster(nodes, resident_number=BSN)
         nodes.start()
         yield nodes
 

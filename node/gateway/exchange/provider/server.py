@@ -170,7 +170,7 @@ class Provider:
             access_log=access_log,
             consents=consents,
         )
-        self._calls = CallReceiver(node=node, sources=sources)
+        self._calls = CallReceiver(node=node, sources=sources, alarms=vault.alarms)
         self._table = self._create_table()
         self._certifier = ReceiptCertifier(
             node=node,
