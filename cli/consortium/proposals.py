@@ -239,10 +239,6 @@ def retire_node(writer: Writer, node: str, reason: str) -> None:
     NODE is an id, an id prefix, or a department with one node.
     """
     _propose(writer, reason, "retire-node", node_id=_resolve_node_id(writer.client, node))
-    error_console.print(
-        "note: other nodes do not take over this node's counts towards limits on rows, bytes and "
-        "data subjects. Ask its department's stewards to review grants with such limits."
-    )
 
 
 @propose.command("replace-node")

@@ -11,7 +11,7 @@ backups:
 2. A key is *lost* once every sibling denies having it. If it is the current one, the node generates
    another, whose record starts a new epoch.
 3. A key is *unavailable* while a sibling that may have it does not respond. A lookup then starts a
-   new epoch too, but only one per grant and period, because each resets the count of data subjects.
+   new epoch too, but only one per grant and period, because data subjects count again in each.
 """
 
 import asyncio
@@ -191,6 +191,13 @@ class TagKeys:
             except RpcError:
                 is_settled = False
         return is_settled
+
+    async def fetch_current(self, grant: Grant) -> None:
+        """Fetch a grant's latest key if the vault lacks it and a sibling sends it."""
+        key = get_subject_tag_key(self._node.executed_view(), grant.grant_id, grant.subjects_epoch)
+        if key and grant.tag_epochs and self._vault.subjects.get_tag_key(key) is None:
+            period = grant.tag_epochs[-1].period
+            await self.fetch_missing([SharedKey(key, None, grant.grant_id, period)])
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `tag-key` RPC for the other nodes of this department."""

@@ -16,6 +16,8 @@ from node.gateway.exchange.messages import BODY_METHOD, CALL_METHOD
 from node.gateway.exchange.provider.bulkhead import Bulkheads
 from node.gateway.exchange.provider.response_builder import AccessLogSource, ConsentSource
 from node.gateway.exchange.provider.server import Provider
+from node.gateway.exchange.provider.shared_usage import USAGE_METHOD
+from node.gateway.exchange.provider.subject_census import COUNTED_TAGS_METHOD
 from node.gateway.exchange.spool import ExportSpool, Spool
 from node.gateway.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.gateway.exchange.vault import Vault, open_vault
@@ -107,6 +109,11 @@ def set_up_provider(
     lifecycle.add_rpc_handlers(
         {"resume": provider.resume, "close": provider.close}, department=signer.department
     )
+    lifecycle.add_rpc_handlers(
+        {USAGE_METHOD: provider.usage.serve, COUNTED_TAGS_METHOD: provider.usage.census.serve},
+        department=signer.department,
+    )
+    lifecycle.add_worker(provider.usage.run)
     lifecycle.on_startup(provider.recover)
     lifecycle.on_shutdown(provider.stop)
     return provider
@@ -148,7 +155,12 @@ def set_up_bulk_imports(
     journal = BulkJournal(config.path(config.node.spool) / "bulk", node.alarms)
     lifecycle.resources.callback(journal.close)
     receipts = ReceiptImporter(
-        node=node, author=signer, journal=journal, vault=vault, preparer=provider.external_preparer
+        node=node,
+        author=signer,
+        journal=journal,
+        vault=vault,
+        preparer=provider.external_preparer,
+        record_usage=provider.usage.record,
     )
     acknowledgements = AcknowledgementImporter(node=node, author=signer, journal=journal)
     return BulkImportComponents(journal, receipts, acknowledgements)

@@ -38,7 +38,13 @@ def get_outage_wait_ms(view: View) -> int:
 
 
 async def call_node(
-    node: Node, node_id: bytes, department: str, name: str, body: bytes
+    node: Node,
+    node_id: bytes,
+    department: str,
+    name: str,
+    body: bytes,
+    *,
+    bytes_max: int = RESPONSE_BYTES_MAX,
 ) -> bytes | RpcError | None:
     """Call a department at one node. Return the response, its error, or None if neither arrives."""
     assert node.network is not None, "a running node has a network"
@@ -49,7 +55,7 @@ async def call_node(
             chunks = node.network.call(
                 node_id, method, body, timeout_s=RPC_TIMEOUT_S, idle_timeout_s=idle_timeout_s
             )
-            return await read_response(chunks, RESPONSE_BYTES_MAX)
+            return await read_response(chunks, bytes_max)
     except RpcError as error:
         return error
     except (PeerUnavailable, TimeoutError):

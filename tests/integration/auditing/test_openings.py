@@ -10,9 +10,10 @@ from support.ledger_checks import recount_all
 
 from audit.analysis.subject_counts import Recount
 from audit.openings import Opening, parse_openings
-from contracts.grants import GrantAmend, GrantApprove, get_grant, get_subject_tag_key
+from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.limits import Limits
 from integration.auditing.auditor_client import get_as_auditor
+from node.gateway.exchange.vault.subject_counts import SubjectCounter
 
 pytestmark = pytest.mark.slow
 
@@ -49,8 +50,10 @@ async def wait_until_recorded(harness: Harness, grant_id: bytes) -> None:
             return
 
 
-def test_openings_match_receipts_and_expose_lost_subject_count(tmp_path: Path) -> None:
-    """A provider that loses its subject count serves one too many, and its own tags prove it."""
+def test_openings_match_receipts_and_expose_ignored_subject_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A provider that ignores its subject count serves one too many, and its own tags prove it."""
 
     async def scenario(harness: Harness) -> None:
         grant_id = await harness.create_grant(Row("", limits=Limits(subjects_max=2)))
@@ -72,13 +75,7 @@ def test_openings_match_receipts_and_expose_lost_subject_count(tmp_path: Path) -
             assert (opening.subjects, opening.blinding, opening.request) == ([], None, None)
             assert opening.fields is not None and "id_number" in opening.fields
         assert untagged.content.count(b"\n") == 3
-        key = get_subject_tag_key(harness.provider.node.view(), grant_id, 1)
-        assert key is not None
-        vault = harness.provider.vault
-        [scope] = vault._storage.scoped.scopes("subject-count")
-        vault._storage.scoped.write(
-            vault._storage.scoped.prepare(scope, "subject-count", {key: bytes(8)})
-        )
+        monkeypatch.setattr(SubjectCounter, "reserve", lambda *_, **__: None)
         assert await exchange_about(harness, grant_id, THREE) is None
         found, _ = await recount_subjects(harness, grant_id)
         assert [fault.code for fault in found.violations] == ["subjects-over-limit"]

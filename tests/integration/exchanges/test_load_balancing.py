@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(("limits", "serving_nodes"), [(Limits(), 2), (Limits(rows_max=1_000), 1)])
-def test_lookups_are_spread_unless_nodes_count_a_limit_separately(
+def test_lookups_are_spread_unless_two_nodes_could_race_for_a_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: Limits, serving_nodes: int
 ) -> None:
     monkeypatch.setattr(LoadBalancer, "is_responsive", lambda *_: True)  # however slow the test is

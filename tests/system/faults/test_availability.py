@@ -17,6 +17,7 @@ SHORT_DURATIONS_S = {
     "frozen-node": 7,
     "database-reset": 3,
     "killed-node": 2,
+    "failover-with-limits": 2,
     "privilege-revoked": 2,
     "api-rate-limited": 2,
     "own-node-frozen": 8,

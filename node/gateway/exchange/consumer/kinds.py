@@ -90,7 +90,7 @@ class ExchangeKind(ABC):
     def choose_routing_key(self) -> bytes | None:
         """Return the rendezvous key."""
         limits = self.grant.request.limits
-        # Each node counts these limits for itself, so such a grant stays with one node.
+        # Exchanges in flight at two nodes could exceed these limits, so one node is preferred.
         if limits.rows_max or limits.size_bytes_max or limits.subjects_max:
             return self.grant.grant_id
         return secrets.token_bytes(16)

@@ -72,8 +72,7 @@ class ReceiptCertifier:
         """Charge a response's amounts and certify its receipt, however long that takes.
 
         A response that exceeds a limit is replaced by a refusal, whose gate is stopped. That
-        reveals something about the data, so it needs a receipt and tags too. Only the ledger
-        notices the excess if another node of the department has used the grant.
+        reveals something about the data, so it needs a receipt and tags too.
 
         Args:
             signature: The consumer's, which is stored before the receipt is submitted.
@@ -82,19 +81,14 @@ class ReceiptCertifier:
         Raises:
             RpcError: There is no receipt, or the node stopped before it knew.
         """
-        grant, amount = prepared.grant, prepared.exact_amount
+        grant = prepared.grant
         start_ms = self._clock.monotonic_ms()
-        outcome: Outcome
         try:
-            if (refusal := self._reservations.charge(grant, amount)) is not None:
-                outcome = ports.Rejected(refusal.code, refusal.detail)
-            else:
-                outcome = await self._submit(prepared, signature, on_stall)
-                self._reservations.settle(grant, amount, refund=isinstance(outcome, ports.Rejected))
+            outcome = await self._charge_and_submit(prepared, signature, on_stall)
             if isinstance(outcome, ports.Rejected) and outcome.code in AMOUNT_REJECTIONS:
                 excess = prepared.denied or RpcError(outcome.code, outcome.detail)
                 prepared = self._builder.replace_with_refusal(prepared, excess)
-                outcome = await self._submit(prepared, signature, on_stall)
+                outcome = await self._charge_and_submit(prepared, signature, on_stall)
             receipt = self._require_certified(prepared, outcome)
         except BaseException:
             prepared.result.discard()
@@ -115,6 +109,20 @@ class ReceiptCertifier:
         if is_revoked_before(key, height):
             return RpcError("bad-signature", "the key that signed the request was revoked")
         return None
+
+    async def _charge_and_submit(
+        self, prepared: PreparedResponse, signature: RequestSignature, on_stall: Callable[[], None]
+    ) -> Outcome:
+        grant, amount = prepared.grant, prepared.exact_amount
+        if (refusal := await self._reservations.charge(grant, amount)) is not None:
+            return ports.Rejected(refusal.code, refusal.detail)
+        is_certified = False
+        try:
+            outcome = await self._submit(prepared, signature, on_stall)
+            is_certified = isinstance(outcome, CertifiedItem)
+            return outcome
+        finally:
+            self._reservations.settle(grant, amount, prepared.receipt, is_certified=is_certified)
 
     @tracing.traced("wait for certification")
     async def _submit(

@@ -72,6 +72,7 @@ from node.gateway.exchange.provider.response_builder import (
     ResponseBuilder,
 )
 from node.gateway.exchange.provider.revocations import RevocationSubmitter
+from node.gateway.exchange.provider.shared_usage import SharedUsage
 from node.gateway.exchange.provider.voids import VoidRecorder
 from node.gateway.exchange.provider.write_executor import WriteExecutor
 from node.gateway.exchange.span_attributes import describe_grant
@@ -141,7 +142,8 @@ class Provider:
         self._vault = vault
         self._clock = ReleaseClock(node)
         self._tasks = tasks = TaskSet()
-        self._reservations = Reservations(vault.charges)
+        self.usage = SharedUsage(node, author.department, vault, tag_keys)
+        self._reservations = Reservations(self.usage)
         self._preparations: dict[bytes, Preparation] = {}
         self._readiness = Readiness(node, author.department)
         self._admission, self._bulkheads = admission, bulkheads
@@ -218,6 +220,7 @@ class Provider:
             author=self._author,
             vault=self._vault,
             preparer=self.external_preparer,
+            reservations=self._reservations,
             revocations=self.revocations.pending,
             denials=self._denials,
         )
@@ -260,6 +263,7 @@ class Provider:
         self._table.stop_all(RpcError("out-of-service", STOPPING))
         await self._certifier.stop()
         await self.external_authorizer.stop()
+        await self.usage.stop()
         await self._tasks.join()
         await self._denials.stop()
         await self._voids.stop()
@@ -401,7 +405,8 @@ class Provider:
         tracing.set_attributes(describe_grant(grant))
         # 2. Reserve it.
         with _not_ready_if_unavailable():
-            check_refusal(self._reservations.begin(grant, time_ms=self._node.ledger_clock.now_ms()))
+            now_ms = self._node.ledger_clock.now_ms()
+            check_refusal(await self._reservations.begin(grant, time_ms=now_ms))
         exchange = None
         try:
             async with AsyncExitStack() as held:

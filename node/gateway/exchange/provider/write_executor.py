@@ -150,8 +150,8 @@ class WriteExecutor:
             check_refusal(self._authorizer.find_grant_change_refusal(request))
             if exchange.gate.stopped is None:  # its row was charged with the receipt
                 amount = Counts(size_bytes=response.result.size_bytes)
-                check_refusal(self._reservations.charge(grant, amount))
-                self._reservations.settle(grant, amount, refund=False)
+                check_refusal(await self._reservations.charge(grant, amount))
+                self._reservations.settle(grant, amount, None, is_certified=True)
         except RpcError as error:
             # A missing outcome matters more than a refused response.
             exchange.gate.override_stop(error)

@@ -2,12 +2,14 @@
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+import msgspec
 from cachetools import LRUCache
 
 from contracts.limits import Counts
+from ledger.codec import Format, encode
 from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.credentials.identity import Identity
@@ -27,7 +29,7 @@ class FieldUsage(NamedTuple):
 
 
 CACHED_GRANTS_MAX = 4_096
-"""Maximum number of grants whose field usage, or whose charged amounts, are cached in memory."""
+"""Maximum number of grants whose field usage, or whose tallies, are cached in memory."""
 
 
 class FieldUsageStore:
@@ -76,31 +78,62 @@ class FieldUsageStore:
         return b"f" + self._identity.derive("fields", grant_id)
 
 
-class ChargeStore:
-    """Stores the exact amounts that count against a grant's limits. Receipts are rounded."""
+class Tally(Format, frozen=True):
+    """The sums over some receipts of one grant version. No receipt is in two owners' tallies.
+
+    Attributes:
+        owner: Names the node that served them. Only that node adds to the tally.
+        rounded: The amounts that the receipts state.
+        exact: The rows and bytes that count against the grant's limits.
+    """
+
+    owner: str
+    rounded: Counts
+    exact: Counts
+
+
+class TallyStore:
+    """Stores the tallies of all nodes of the department. Each change starts a write at once."""
 
     def __init__(self, storage: VaultStorage, identity: Identity) -> None:
         self._storage = storage
         self._identity = identity
-        self._cache: LRUCache[bytes, Counts] = LRUCache(CACHED_GRANTS_MAX)
+        self._cache: LRUCache[bytes, tuple[Tally, ...]] = LRUCache(CACHED_GRANTS_MAX)
 
-    def get(self, grant_id: bytes, version: int) -> Counts:
-        """Return the exact rows and bytes that this node has charged to a grant version."""
-        store_key = self._store_key(grant_id, version)
+    def get(self, grant_id: bytes, version: int) -> tuple[Tally, ...]:
+        """Return the tallies of a grant version."""
+        store_key = b"c" + self._hash(grant_id, version)
         if store_key not in self._cache:
-            content = self._storage.read_decrypted(store_key)
-            rows, size_bytes = (0, 0) if content is None else json.loads(content)
-            self._cache[store_key] = Counts(0, rows, size_bytes)
+            content = self._storage.read_decrypted(store_key) or encode(())
+            self._cache[store_key] = msgspec.msgpack.decode(content, type=tuple[Tally, ...])
         return self._cache[store_key]
 
-    def put(self, grant_id: bytes, version: int, total: Counts) -> None:
-        """Replace the charged amounts. They are on disk once any later write has succeeded."""
-        store_key = self._store_key(grant_id, version)
-        self._cache[store_key] = total
-        content = json.dumps([total.rows, total.size_bytes]).encode()
-        self._storage.writer.write_later(
-            {store_key: self._storage.cipher.encrypt(store_key, content)}
-        )
+    def add(self, grant_id: bytes, version: int, added: Tally) -> None:
+        """Add amounts to their owner's tally."""
+        for each in self.get(grant_id, version):
+            if each.owner == added.owner:
+                rounded, exact = each.rounded.plus(added.rounded), each.exact.plus(added.exact)
+                added = Tally(each.owner, rounded, exact)
+        self.merge(grant_id, version, [added])
 
-    def _store_key(self, grant_id: bytes, version: int) -> bytes:
-        return b"l" + self._identity.derive("charged", grant_id, version.to_bytes(8, "big"))
+    def merge(self, grant_id: bytes, version: int, tallies: Iterable[Tally]) -> None:
+        """Keep the latest tally of each owner."""
+        known = self.get(grant_id, version)
+        by_age = sorted(
+            (*known, *tallies), key=lambda each: (each.rounded.exchanges, each.exact.size_bytes)
+        )
+        merged = tuple({each.owner: each for each in by_age}.values())
+        if set(merged) != set(known):
+            store_key = b"c" + self._hash(grant_id, version)
+            self._cache[store_key] = merged
+            changes = {store_key: self._storage.cipher.encrypt(store_key, encode(merged))}
+            self._storage.writer.write_later(changes)  # unlike `write`, it survives a failure
+            self._storage.writer.write({})
+
+    def get_charges(self, grant_id: bytes, version: int) -> Counts | None:
+        """Return the exact total of this node's receipts in a vault of 0.5.0, if there is one."""
+        content = self._storage.read_decrypted(b"l" + self._hash(grant_id, version))
+        return None if content is None else Counts(0, *json.loads(content))
+
+    def _hash(self, grant_id: bytes, version: int) -> bytes:
+        return self._identity.derive("charged", grant_id, version.to_bytes(8, "big"))

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -11,6 +11,8 @@ from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.gateway.exchange.vault.documents import DocumentStore, search_term
+from node.gateway.exchange.vault.subject_counts import SubjectCounter
+from node.gateway.exchange.vault.subject_counts import SubjectLimitExceeded as SubjectLimitExceeded
 from node.replication.storage.scope_schedule import Scope
 from node.replication.storage.scoped_store import ScopedStore
 from node.system.threads import in_thread
@@ -45,25 +47,14 @@ class TagKey:
         return SubjectTag(tag_from_proof(proof_bytes), proof_bytes)
 
 
-class SubjectLimitExceeded(Exception):
-    """A response has more data subjects than its grant allows.
-
-    Attributes:
-        is_provisional: Whether it would fit without the exchanges that have no receipt yet.
-    """
-
-    def __init__(self, subjects_max: int, *, is_provisional: bool) -> None:
-        super().__init__(f"the grant allows {subjects_max} subjects per period")
-        self.is_provisional = is_provisional
-
-
 class SubjectStore:
     """Tags data subjects, and counts them against their grant's limit."""
 
     def __init__(self, scoped: ScopedStore, documents: DocumentStore) -> None:
         self._scoped = scoped
         self._documents = documents
-        self._subject_count_lock = threading.Lock()
+        self.counter = SubjectCounter(scoped)
+        self._lock = threading.Lock()
         # The subjects of the exchanges in progress, and those of them who are in no receipt yet.
         self._pending_subjects: dict[bytes, tuple[TagKey, set[bytes]]] = {}
         self._refundable_subjects: set[bytes] = set()
@@ -94,15 +85,14 @@ class SubjectStore:
     ) -> list[SubjectTag]:
         """Return each subject's tag, and count new subjects against the limit. Blocking.
 
-        Tags are computed on first use. They and the count are on disk once the next
-        `ExchangeJournal.begin` has succeeded, and so before any receipt that depends on them. A
-        subject counts from its first receipt on, even if nothing was released. If a new grant
-        version lowers the limit below the current count, all subjects are refused.
+        Tags are computed on first use. They are on disk once the next `ExchangeJournal.begin` has
+        succeeded, and so before any receipt that depends on them. A subject counts from its first
+        receipt on, even if nothing was released.
 
         Args:
             identifiers: Distinct subject identifiers.
             proofs: Whether the tags must include proofs.
-            subjects_max: Maximum number of distinct subjects under the key; 0 for no limit.
+            subjects_max: Maximum number of distinct subjects in the key's period; 0 for no limit.
             exchange_id: Makes the count provisional. The caller must then end the exchange with
                 `confirm` or `refund`.
 
@@ -113,24 +103,27 @@ class SubjectStore:
         tags: list[SubjectTag] = []
         scope = key.scope
         names = [key.prover.public_key + identifier.encode() for identifier in identifiers]
-        with self._subject_count_lock:  # from here on, no other exchange refunds these subjects
+        with self._lock:  # from here on, no other exchange refunds these subjects
             if exchange_id is None:
                 self._refundable_subjects.difference_update(names)
             else:
                 _, pending = self._pending_subjects.setdefault(exchange_id, (key, set()))
                 pending.update(names)
-        if subjects_max and names:  # before the tags are computed, which is slow
-            self._count_subjects(key, names, subjects_max)
+        if subjects_max and len(names) > subjects_max:  # before the tags, which are slow
+            raise SubjectLimitExceeded(subjects_max, is_provisional=False)
         for identifier, name in zip(identifiers, names, strict=True):
             tag = self._get_tag(scope, name)
             if tag is None or (proofs and not tag.proof):
                 tag = key.compute_tag(identifier, proof=proofs)
                 computed[name] = b"".join(tag)
             tags.append(tag)
+        if subjects_max and tags:
+            counted = [each.tag for each in tags]
+            self.counter.reserve(scope, exchange_id, counted, subjects_max=subjects_max)
         if computed:
-            with self._subject_count_lock:
-                new, count = self._count_subjects(key, computed, subjects_max)
-                self._stage_subjects(key, computed, count)
+            with self._lock:
+                new = [name for name in computed if self._get_tag(scope, name) is None]
+                self._stage_tags(scope, computed)
                 if exchange_id is None:
                     self._refundable_subjects.difference_update(names)
                 else:
@@ -139,6 +132,7 @@ class SubjectStore:
 
     def confirm(self, exchange_id: bytes) -> None:
         """Count the subjects of an exchange for good, because it has or may get a receipt."""
+        self.counter.confirm(exchange_id)
         # The event loop must not wait for the lock. `_refund_subjects` reads in the reverse order.
         if exchange_id in self._pending_subjects:
             _, names = self._pending_subjects[exchange_id]
@@ -155,39 +149,18 @@ class SubjectStore:
                 await in_thread(self._refund_subjects, exchange_id)
 
     def _refund_subjects(self, exchange_id: bytes) -> None:
-        with self._subject_count_lock:
+        self.counter.refund(exchange_id)
+        with self._lock:
             key, names = self._pending_subjects.pop(exchange_id)
             for _, others in list(self._pending_subjects.values()):
                 names -= others
             names &= self._refundable_subjects
             self._refundable_subjects.difference_update(names)
-            count = max(0, self._get_subject_count(key) - len(names))  # the scope may be destroyed
-            self._stage_subjects(key, dict.fromkeys(names, b""), count)
+            self._stage_tags(key.scope, dict.fromkeys(names, b""))
 
-    def _count_subjects(
-        self, key: TagKey, names: Collection[bytes], subjects_max: int
-    ) -> tuple[list[bytes], int]:
-        """Return the new subjects and the count including them, or raise `SubjectLimitExceeded`."""
-        seen = self._get_subject_count(key)
-        new = [name for name in names if self._get_tag(key.scope, name) is None]
-        if subjects_max and seen + len(new) > subjects_max:
-            others = self._refundable_subjects.difference(names)
-            provisional = sum(name.startswith(key.prover.public_key) for name in others)
-            would_fit = seen - provisional + len(new) <= subjects_max
-            raise SubjectLimitExceeded(subjects_max, is_provisional=would_fit)
-        return new, seen + len(new)
-
-    def _stage_subjects(self, key: TagKey, tags: Mapping[bytes, bytes], count: int) -> None:
+    def _stage_tags(self, scope: Scope, tags: Mapping[bytes, bytes]) -> None:
         if tags:
-            stored = {key.prover.public_key: count.to_bytes(8, "big")}
-            self._scoped.stage(
-                self._scoped.prepare(key.scope, "subject", tags)
-                | self._scoped.prepare(key.scope, "subject-count", stored)
-            )
-
-    def _get_subject_count(self, key: TagKey) -> int:
-        stored = self._scoped.get(key.scope, "subject-count", key.prover.public_key)
-        return 0 if stored is None else int.from_bytes(stored, "big")
+            self._scoped.stage(self._scoped.prepare(scope, "subject", tags))
 
     def _get_tag(self, scope: Scope, name: bytes) -> SubjectTag | None:
         content = self._scoped.get(scope, "subject", name)

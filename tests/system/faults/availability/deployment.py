@@ -205,7 +205,7 @@ class Deployment:
         self._append_config(SECOND_NODE, config.read_text().removeprefix(previous))
         self[SECOND_NODE].client("steward").post("/v1/sources/reload")
 
-    def _grant(self, dataset: str, fields: list[str], mode: str) -> None:
+    def _grant(self, dataset: str, fields: list[str], mode: str, **terms: Any) -> None:
         now_ms = time.time_ns() // 1_000_000
         request = {
             "provider": PROVIDER,
@@ -219,7 +219,7 @@ class Deployment:
             "valid_from_ms": now_ms - 60_000,
             "valid_until_ms": now_ms + DAY_MS,
         }
-        grant_id = self[CONSUMER].client("steward").post("/v1/grants", request)["record_id"]
+        grant_id = self[CONSUMER].client("steward").post("/v1/grants", request | terms)["record_id"]
         steward = self[PROVIDER].client("steward")
         steward.get(f"/v1/grants/{grant_id}", consistent="true")
         steward.post(f"/v1/grants/{grant_id}/approve?version=1")
@@ -259,6 +259,18 @@ class Deployment:
         previous = self.grants[ARCHIVE]
         self._grant(ARCHIVE, ["id", "name"], "export")
         return previous
+
+    @contextmanager
+    def limited_grant(self, **limits: int) -> Iterator[None]:
+        """Look people up under a new grant with limits."""
+        unlimited = self.grants[PEOPLE]
+        description = f"a limited task, {time.time_ns():x}"
+        self._grant(PEOPLE, ["id", "name"], "lookup", limits=limits, description=description)
+        self.catch_up()
+        try:
+            yield
+        finally:
+            self.grants[PEOPLE] = unlimited
 
     def get_status(self, name: str) -> Any:
         return self[name].client("operator").get("/v1/status")

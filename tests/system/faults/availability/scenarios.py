@@ -181,6 +181,27 @@ def killed_node(applications: Applications, duration_s: float, node: str = FIRST
         return run_fault(applications, duration_s, deployment.killed(node), loses_writes_s=1)
 
 
+def failover_with_limits(applications: Applications, duration_s: float) -> Outcome:
+    """The provider's nodes are killed in turn, under a grant that limits rows and persons."""
+    deployment, rows_max = applications.deployment, 200
+    rate = min(8, 40 / (duration_s + CONTROL_S))  # so that the load needs less than half of them
+    with deployment.limited_grant(rows_max=rows_max, subjects_max=100):
+        with OpenLoop({applications.look_up: rate}) as load:
+            for node in PROVIDER_NODES:
+                time.sleep(CONTROL_S)
+                with deployment.killed(node):
+                    time.sleep(duration_s)
+        outcome = Outcome(load.samples)
+        deployment.catch_up()
+        rest = [applications.look_up() for _ in range(rows_max - len(load.samples) + 1)]
+    served = sum(not sample.error for sample in (*load.samples, *rest))
+    outcome.note = f"served {served} of {rows_max} rows"
+    # A lookup that a kill interrupts can have a receipt without a tally, which counts as ten rows.
+    if not 0.75 * rows_max <= served <= rows_max or "rows-exhausted" not in rest[-1].error:
+        outcome.violations.append(f"{outcome.note}, and then: {count_errors(rest)}")
+    return outcome
+
+
 def database_reset(
     applications: Applications, duration_s: float, node: str = FIRST_NODE
 ) -> Outcome:
@@ -419,6 +440,7 @@ SCENARIOS: dict[str, Scenario] = {
     "broken-link": broken_link,
     "stalled-disk": stalled_disk,
     "killed-node": killed_node,
+    "failover-with-limits": failover_with_limits,
     "rolling-restart": rolling_restart,
     "lost-leader": lost_leader,
     "export-on-slow-link": export_on_slow_link,

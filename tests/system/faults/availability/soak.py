@@ -39,8 +39,8 @@ RESTARTING = (
 )
 """Scenarios for the first half only, because a restart would hide a leak."""
 
-OMITTED = ("join-5-mbit", "join-1-mbit", "returning-voter", "lookup-cost")
-"""They restart all voters with other settings. Every other scenario is played."""
+OMITTED = ("join-5-mbit", "join-1-mbit", "returning-voter", "lookup-cost", "failover-with-limits")
+"""They restart all voters with other settings, or exhaust a grant. All others are played."""
 
 
 class Resources(NamedTuple):

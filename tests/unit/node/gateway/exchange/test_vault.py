@@ -75,7 +75,7 @@ def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> 
     again.close()
 
 
-def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> None:
+def test_subjects_are_counted_per_period_against_current_limit(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
 
     def tags(key: TagKey, *people: str, most: int, proofs: bool = False) -> int:
@@ -88,10 +88,11 @@ def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> N
     with pytest.raises(SubjectLimitExceeded, match="allows 1 subjects per period$"):
         tags(KEY, "SYN-2", most=1)
     assert tags(KEY, most=1) == 0
-    assert tags(KEY, "SYN-3", most=0) == 1
-    with pytest.raises(SubjectLimitExceeded, match="allows 2 subjects per period$"):
-        tags(KEY, "SYN-1", most=2)
-    assert tags(OTHER_KEY, "SYN-1", "SYN-4", most=2) == 2
+    next_key = TagKey(KEY.grant_id, 2, OTHER_KEY.prover, KEY.period)
+    with pytest.raises(SubjectLimitExceeded):
+        tags(next_key, "SYN-4", most=2)
+    next_period = TagKey(KEY.grant_id, 3, OTHER_KEY.prover, KEY.period + 1)
+    assert tags(next_period, "SYN-1", "SYN-4", most=2) == 2
     vault.close()
 
 
@@ -102,10 +103,10 @@ def test_subject_is_refunded_only_if_none_of_its_exchanges_has_a_receipt(
 ) -> None:
     with closing(Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))) as vault:
         asyncio.run(store_tag_key(vault))
-        vault.subjects.tag(KEY, ["earlier"], proofs=True)
+        vault.subjects.tag(KEY, ["earlier"], proofs=True, subjects_max=9)
         people = ["earlier", "shared", "own"]
-        vault.subjects.tag(KEY, people, proofs=True, exchange_id=b"a")
-        vault.subjects.tag(KEY, ["shared"], proofs=True, exchange_id=b"b")
+        vault.subjects.tag(KEY, people, proofs=True, subjects_max=9, exchange_id=b"a")
+        vault.subjects.tag(KEY, ["shared"], proofs=True, subjects_max=9, exchange_id=b"b")
         for exchange_id in order:
             if has_receipt and exchange_id == b"b":
                 vault.subjects.confirm(exchange_id)
@@ -130,7 +131,9 @@ def test_tags_and_their_count_are_fsynced_together_with_the_batch_of_receipts(
     measure_fsync.reset_mock()
 
     async def serve_lookups() -> list[SubjectTag]:
-        tags = [vault.subjects.tag(KEY, [person], proofs=True)[0] for person in people]
+        tags = [
+            vault.subjects.tag(KEY, [person], proofs=True, subjects_max=99)[0] for person in people
+        ]
         await vault.exchange_journal.begin(
             [PendingEntry(b"\x01" * 32, None, provider_entry(), KEY.period)]
         )

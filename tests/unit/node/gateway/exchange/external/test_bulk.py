@@ -87,7 +87,9 @@ def test_exchanges_are_journaled_once_block_is_certified(
             return committed
 
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=read_barrier)
-        bulk = ReceiptImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
+        bulk = ReceiptImporter(
+            node=node, author=author, journal=journal, vault=node, preparer=node, record_usage=node
+        )
         await bulk._update_journal()
         assert journaled() == {exchange(1)}
         assert journal.next_leaf("r") == 4
