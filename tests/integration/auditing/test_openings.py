@@ -13,7 +13,7 @@ from audit.openings import Opening, parse_openings
 from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.limits import Limits
 from integration.auditing.auditor_client import get_as_auditor
-from node.gateway.exchange.vault.subject_counts import SubjectCounter
+from node.gateway.exchange.vault.subjects import SubjectStore
 
 pytestmark = pytest.mark.slow
 
@@ -75,7 +75,10 @@ def test_openings_match_receipts_and_expose_ignored_subject_limit(
             assert (opening.subjects, opening.blinding, opening.request) == ([], None, None)
             assert opening.fields is not None and "id_number" in opening.fields
         assert untagged.content.count(b"\n") == 3
-        monkeypatch.setattr(SubjectCounter, "reserve", lambda *_, **__: None)
+        tag = SubjectStore.tag
+        monkeypatch.setattr(
+            SubjectStore, "tag", lambda *given, **named: tag(*given, **named | {"subjects_max": 0})
+        )
         assert await exchange_about(harness, grant_id, THREE) is None
         found, _ = await recount_subjects(harness, grant_id)
         assert [fault.code for fault in found.violations] == ["subjects-over-limit"]

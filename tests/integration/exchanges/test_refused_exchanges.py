@@ -141,7 +141,7 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
     limit = 50
     if another_node_uses_the_grant:  # this node's exact count then does not reflect it
         monkeypatch.setattr(
-            "node.gateway.exchange.provider.reservations._find_exact_quota_refusal", lambda *_: None
+            "node.gateway.exchange.provider.reservations._find_quota_refusal", lambda *_: None
         )
 
     async def scenario(harness: Harness) -> None:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from secrets import token_hex
 from urllib.request import ProxyHandler, build_opener
@@ -183,18 +183,18 @@ def killed_node(applications: Applications, duration_s: float, node: str = FIRST
 
 def failover_with_limits(applications: Applications, duration_s: float) -> Outcome:
     """The provider's nodes are killed in turn, under a grant that limits rows and persons."""
-    deployment, rows_max = applications.deployment, 200
+    deployment, rows_max, outcome = applications.deployment, 200, Outcome([])
     rate = min(8, 40 / (duration_s + CONTROL_S))  # so that the load needs less than half of them
     with deployment.limited_grant(rows_max=rows_max, subjects_max=100):
-        with OpenLoop({applications.look_up: rate}) as load:
-            for node in PROVIDER_NODES:
+        for node in PROVIDER_NODES:
+            with ExitStack() as fault, OpenLoop({applications.look_up: rate}) as load:
                 time.sleep(CONTROL_S)
-                with deployment.killed(node):
-                    time.sleep(duration_s)
-        outcome = Outcome(load.samples)
-        deployment.catch_up()
-        rest = [applications.look_up() for _ in range(rows_max - len(load.samples) + 1)]
-    served = sum(not sample.error for sample in (*load.samples, *rest))
+                fault.enter_context(deployment.killed(node))
+                time.sleep(duration_s)
+            outcome.required.extend(load.samples)
+            deployment.catch_up()
+        rest = [applications.look_up() for _ in range(rows_max - len(outcome.required) + 1)]
+    served = sum(not sample.error for sample in (*outcome.required, *rest))
     outcome.note = f"served {served} of {rows_max} rows"
     # A lookup that a kill interrupts can have a receipt without a tally, which counts as ten rows.
     if not 0.75 * rows_max <= served <= rows_max or "rows-exhausted" not in rest[-1].error:
