@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -119,6 +120,7 @@ class Pipeline:
         )
         self._grant = self._scenario.grant(self._scenario.add_grant(dataset="marriages"))
         self._people = people
+        self._periods = count(1)
         self._vault = Vault(directory / "vault", create_identity(directory / "keys"))
         self._runner = asyncio.Runner()
         self._sources = SourceRegistry({})
@@ -158,12 +160,12 @@ class Pipeline:
 
     @contextmanager
     def session(self, source: Source, *, rows_max: int = 100, **terms: Any) -> Iterator["Session"]:
-        """Serve a source under a grant with these terms and a new tag key, then close it."""
+        """Serve a source under a grant with these terms in a new period, then close it."""
         request = msgspec.structs.replace(
             self._grant.request, **{"fields": tuple(sorted(FIELDS))} | terms
         )
         grant = msgspec.structs.replace(self._grant, request=request)
-        key = TagKey(grant.grant_id, 1, VrfKey(secrets.token_bytes(32)), 1)
+        key = TagKey(grant.grant_id, 1, VrfKey(secrets.token_bytes(32)), next(self._periods))
         self._tag_keys.get_or_create.return_value = key
         self._limits.result_rows_max = rows_max
         self._sources.replace_all(SourceRegistry({"marriages": source}))
