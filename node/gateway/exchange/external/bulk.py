@@ -20,7 +20,7 @@ import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
@@ -44,6 +44,7 @@ from contracts.exchanges import (
 )
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX, Report, encode_external_exchange
 from contracts.grants import Grant, get_grant
+from contracts.limits import Counts
 from contracts.refusals import Refusal
 from contracts.state import receipts_list
 from ledger import store_keys
@@ -127,6 +128,7 @@ class _PreparedEntry(msgspec.Struct, frozen=True, gc=False):
     grant_id: bytes
     item: Receipt | Acknowledgement
     terms: ReceiptTerms | None = None
+    on_accepted: Callable[[], None] = lambda: None
 
 
 _Entry = TypeVar("_Entry", StreamEntry, _PreparedEntry)
@@ -413,6 +415,8 @@ class BulkImporter(ABC):
             )
             if isinstance(response, ports.Accepted):
                 result.accept(entries)
+                for entry in entries:
+                    entry.on_accepted()
                 return
             rejected = response
         parts = _group_by_grant(entries)
@@ -578,10 +582,12 @@ class ReceiptImporter(BulkImporter):
         journal: BulkJournal,
         vault: Vault,
         preparer: ReceiptPreparer,
+        record_usage: Callable[[Grant, Counts, Receipt], None],
     ) -> None:
         super().__init__(node=node, author=author, journal=journal, side="r")
         self._vault = vault
         self._preparer = preparer
+        self._record_usage = record_usage
 
     async def _prepare(
         self, grant_id: bytes, entries: Sequence[StreamEntry], result: ImportResult
@@ -611,10 +617,12 @@ class ReceiptImporter(BulkImporter):
             detail = self._describe_grant(grant_id)
             await self._raise(Alarm("unreadable-number", detail, self._author.department))
         await self._vault.exchange_journal.begin([each.vault_entry for each in receipts])
-        return [
-            _PreparedEntry(position, grant_id, each.receipt, each.terms)
-            for position, each in zip(pending, receipts, strict=True)
-        ]
+        prepared = []
+        for position, access, each in zip(pending, accesses, receipts, strict=True):
+            exact = Counts(0, access.exchange.rows, access.exchange.size_bytes)
+            record = partial(self._record_usage, grant, exact, each.receipt)
+            prepared.append(_PreparedEntry(position, grant_id, each.receipt, each.terms, record))
+        return prepared
 
     async def _announce_refusals(self, causes: Collection[tuple[bytes, str]]) -> None:
         for grant_id, code in sorted(causes):

@@ -5,6 +5,7 @@ import secrets
 
 from common.error_codes import is_failure
 from common.identifiers import describe_format
+from contracts.exchanges import Receipt
 from contracts.external_exchanges import Report, external_exchange_id
 from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
@@ -19,6 +20,7 @@ from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, Pend
 from node.gateway.exchange.provider.reservations import Reservations
 from node.gateway.exchange.vault import Vault
 from node.replication.credentials.record_signer import RecordSigner
+from node.replication.peers.rpc import RpcError
 from node.replication.replica import ports
 from node.replication.runtime.node import Node
 
@@ -37,6 +39,7 @@ class ExternalAuthorizer:
         author: RecordSigner,
         vault: Vault,
         preparer: ReceiptPreparer,
+        reservations: Reservations,
         revocations: PendingRevocations,
         denials: DenialRecorder,
     ) -> None:
@@ -46,7 +49,7 @@ class ExternalAuthorizer:
         self._preparer = preparer
         self._revocations = revocations
         self._denials = denials
-        self._reservations = Reservations(vault.charges)
+        self._reservations = reservations
         self._batcher = Batcher(
             "exchange.receipts", node=node, author=author, persist=vault.exchange_journal.begin
         )
@@ -99,16 +102,21 @@ class ExternalAuthorizer:
             detail = f"a subject is no resident number; {describe_format(get_patterns(view))}"
             raise ExchangeRefused("invalid-report", detail)
         amount = Counts(0, exchange.rows, exchange.size_bytes)
-        charged = Counts()
-        raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))
         try:
-            raise_if_refused(self._reservations.charge(grant, amount))
-            charged = amount
+            raise_if_refused(await self._reservations.begin(grant, time_ms=now_ms))
+        except RpcError as error:
+            raise ExchangeRefused(error.code, error.detail) from None
+        try:
+            raise_if_refused(await self._reservations.charge(grant, amount))
+        except BaseException:
+            self._reservations.end(grant_id, has_receipt=False)
+            raise
+        try:
             [prepared] = await self._preparer.prepare(
                 grant, dataset, [access], subjects_max=limits.subjects_max
             )
         except BaseException:
-            self._end_reservation(grant, charged, has_receipt=False)
+            self._end_reservation(grant, amount, None)
             raise
         submitted = self._batcher.add(
             grant_id,
@@ -120,7 +128,9 @@ class ExternalAuthorizer:
         )
         submitted.add_done_callback(
             lambda done: self._end_reservation(
-                grant, amount, has_receipt=not isinstance(done.result(), ports.Rejected)
+                grant,
+                amount,
+                prepared.receipt if isinstance(done.result(), CertifiedItem) else None,
             )
         )
         return submitted
@@ -140,6 +150,6 @@ class ExternalAuthorizer:
             )
         raise_if_refused(find_grant_refusal(self._node.executed_view(), grant, time_ms=time_ms))
 
-    def _end_reservation(self, grant: Grant, amount: Counts, *, has_receipt: bool) -> None:
-        self._reservations.settle(grant, amount, refund=not has_receipt)
-        self._reservations.end(grant.grant_id, has_receipt=has_receipt)
+    def _end_reservation(self, grant: Grant, amount: Counts, certified: Receipt | None) -> None:
+        self._reservations.settle(grant, amount, certified, is_certified=certified is not None)
+        self._reservations.end(grant.grant_id, has_receipt=certified is not None)

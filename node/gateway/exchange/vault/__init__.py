@@ -10,7 +10,7 @@ valid. Start with `Vault`, which lists the parts. They share one database, with 
 | `exchange`       | exchange id         | `ProviderEntry` or `ConsumerEntry`; never rows         |
 | `case`, `actor`  | the value           | empty; the exchange id follows the hashed name         |
 | `subject`        | public key, subject | the subject's tag, and its proof if a query named her  |
-| `subject-count`  | public key          | number of distinct subjects tagged under the key       |
+| `counted-…`      | tag, exchange id    | what counts against `subjects_max` (`subject_counts`)  |
 | `tagged-access`  | period, tag, number | an `AccessRow` (`access_table`)                        |
 | `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
@@ -26,7 +26,8 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `y` exchange id       | plaintext: the scope of its copied tags                       |
 | `o` commitment        | plaintext: the scope of a write's call                        |
 | `f` H(grant)          | `FieldUsage` as JSON                                          |
-| `l` H(grant, version) | exact rows and bytes charged to the version's limits, as JSON |
+| `c` H(grant, version) | a `Tally` of rows and bytes for each node of the department   |
+| `l` H(grant, version) | written by 0.5.0: this node's exact rows and bytes, as JSON   |
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
 | `m` H(source)         | the latest scans of a table's identifiers, with its odd cells |
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
@@ -50,7 +51,7 @@ from node.gateway.exchange.vault.alarms import AlarmStore
 from node.gateway.exchange.vault.documents import DocumentStore
 from node.gateway.exchange.vault.entries import EntryStore
 from node.gateway.exchange.vault.exchange_tags import ExchangeTagStore
-from node.gateway.exchange.vault.grant_usage import ChargeStore, FieldUsageStore
+from node.gateway.exchange.vault.grant_usage import FieldUsageStore, TallyStore
 from node.gateway.exchange.vault.journals import ExchangeJournal, RevocationJournal, WriteJournal
 from node.gateway.exchange.vault.progress import ProgressStore
 from node.gateway.exchange.vault.restore_state import RestoreState
@@ -74,8 +75,8 @@ before may ignore it. Any other change of a stored value needs one.
 
 LOSS_CONSEQUENCES = (
     "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
-    "which is visible on the ledger, and limits on subjects, rows and bytes start again from "
-    "zero."
+    "which is visible on the ledger, and those receipts count against the limits of their grants "
+    "at their rounded amounts, unless another node of the department knows them."
 )
 
 CORRUPTION_REMEDY = (
@@ -102,7 +103,7 @@ def open_vault(
 
     Raises:
         StoreMissing: The vault has disappeared, for example because its disk is not mounted.
-            Starting with an empty one would bypass the grants' limits on data subjects.
+            Starting with an empty one would lose the openings of its receipts.
     """
     marker = keys / MARKER_FILE
     check_vault_exists(path, keys=keys)
@@ -171,8 +172,8 @@ class Vault:
         self.write_calls = WriteCallStore(storage)
         # How grants were used.
         self.field_usage = FieldUsageStore(storage, identity)
-        self.charges = ChargeStore(storage, identity)
         self.alarms = AlarmStore(store, alarms or Alarms())
+        self.tallies = TallyStore(storage, identity)
         # What must not be released until a steward has answered.
         self.unchecked_fields = UncheckedFieldStore(storage)
         # Where to continue after a restart or a restore.
