@@ -31,9 +31,12 @@ class AdminEvent(Format, frozen=True):
             person's data were listed. `consents-shown`: one person's consents were listed.
             `exchanges-shown`: exchanges that it requested were
             displayed. `node-changed`: the node detected a change of tokens, sources, settings or
-            backups. `signed-in`: a user signed in to the console. Later versions may add types.
+            backups. `signed-in`: a user signed in to the console. `token-ended`: a token was
+            revoked or rotated. Later versions may add types.
         about: The grant or exchange id (empty if there are several), what was changed, or the role
-            of the user who signed in.
+            of the user who signed in. For a token: the SHA-256 hash of its name, the Unix time in
+            milliseconds up to which the affected tokens were created, and the time at which they
+            end, or 0 for at once.
         reason: The justification, without personal data. Empty if none was given.
     """
 

@@ -108,6 +108,7 @@ from node.system.files import (
 from node.system.trusted_time import TrustedTimeFile, system_time_ms
 from node.web.console.pseudonyms import PEOPLE_FILE
 from node.web.health.checks import BACKUP_FILE
+from node.web.token_endings import endings_path
 
 VERSION = 5
 """Version of the backup format. Other versions are rejected."""
@@ -262,6 +263,7 @@ def _read_config_files(config_path: Path) -> dict[str, bytes]:
     required = [name for name in required if not name.startswith(ENVIRONMENT_PREFIX)]
     optional = [
         config.node.tokens,
+        str(endings_path(config.node.tokens)),
         config.node.voters,
         enrolment_path(config.base, config.node.department).name,
         f"{config.node.spool}/{PEOPLE_FILE}",
@@ -591,6 +593,7 @@ def host_from_backup(
     old = _load_backup_config(backup, directory).node
     new = NodeSection(backup.department)
     kept = {old.tokens: new.tokens, f"{old.spool}/{PEOPLE_FILE}": f"{new.spool}/{PEOPLE_FILE}"}
+    kept[str(endings_path(old.tokens))] = str(endings_path(new.tokens))
     with _creating_paths([directory]):
         _extract_vault(authenticated, directory / new.spool)
         for old_name, new_name in kept.items():

@@ -7,6 +7,7 @@ keys. Whether a record is valid is decided by `contracts`, never here.
 Start with `node.web.handlers.grants`.
 
     tokens            API tokens and the principals that they authenticate
+    token_endings     revocations and rotations, which override the token file
     tls_certificate   the certificate of the HTTP port
     health/           the health checks, which `concordat-node doctor` also runs
     statistics/       stores the usage statistics behind dashboards and alerts

@@ -19,7 +19,8 @@ A token is 32 random bytes. The token file contains its SHA-256 hash, so reading
 access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.
 
 Each name has one current token. After a rotation, the file also has the replaced token, with an
-earlier expiry, so that its user has time to switch.
+earlier expiry, so that its user has time to switch. A revocation or rotation also leaves an
+*ending* (`node.web.token_endings`), which applies whatever the token file says.
 """
 
 import fcntl
@@ -29,7 +30,7 @@ import os
 import re
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from hashlib import sha256
 from pathlib import Path
@@ -47,6 +48,7 @@ from node.errors import ConfigInvalid
 from node.roles import Role
 from node.system.files import check_private, unavailable, write_atomically
 from node.system.trusted_time import system_time_ms
+from node.web.token_endings import Ending, EndingStore, LedgerProgress, endings_path, hash_name
 
 FILE_VERSION = 1
 """The version of the token file. A new restriction needs a new one: unknown members are ignored."""
@@ -69,7 +71,8 @@ class Token:
         datasets: The datasets that it is limited to, as "publisher/name". Empty for all.
         application: The application that a token of the role `app` belongs to, by default the
             token's name. None for all other roles.
-        created_at_ms: Unix time of creation, or 0 if it is unknown.
+        created_at_ms: Unix time of creation, or 0 if it is unknown. It is later than the earlier
+            endings of its name, even if a clock was wrong.
         is_replaced: Whether the token has been rotated, so that another one has its name.
     """
 
@@ -107,15 +110,17 @@ class Token:
 
 
 class TokenStore:
-    """The token file, which is reloaded whenever it changes.
+    """The token file, which is reloaded whenever it changes, with the endings applied to it.
 
     Attributes:
         path: The file's location. It may be reassigned.
+        endings: The revocations and rotations, including those made at other nodes.
         removed: Tokens that were loaded earlier and have since been revoked or changed.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.endings = EndingStore()
         self._file_version: tuple[int, ...] | None = None
         self._tokens: dict[str, Token] = {}
         self._last_error = ""
@@ -133,22 +138,34 @@ class TokenStore:
         self._try_refresh()
         token = self._tokens.get(digest)
         if token is not None and hmac.compare_digest(token.sha256, digest):
-            return token
+            return self._apply_endings(token)
         return None
 
     def list_applications(self) -> set[str]:
         """Return the applications that have a token, even one that has expired."""
         self._try_refresh()
-        return {token.application for token in self._tokens.values() if token.application}
+        return {token.application for token in self._list_tokens() if token.application}
 
     def compute_digest(self) -> str:
         """Return a digest of the tokens in effect, whatever the order and format of the file."""
         self._try_refresh()
         entries = {
-            digest: replace(token, datasets=tuple(sorted(token.datasets)))
-            for digest, token in self._tokens.items()
+            token.sha256: replace(token, datasets=tuple(sorted(token.datasets)))
+            for token in self._list_tokens()
         }
         return sha256(msgspec.json.encode(entries, order="sorted")).hexdigest()
+
+    def list_endings(self) -> frozenset[Ending]:
+        """Return all endings. If their file is unreadable, return those last loaded."""
+        self._try_refresh()
+        with suppress(ConfigInvalid):  # `all` raises it, and so fails a health check
+            self.endings.load(endings_path(self.path))
+        return self.endings.all()
+
+    def save_endings(self, progress: LedgerProgress) -> None:
+        """Save all endings, and which of them are on the ledger. Blocks. Raises NodeError."""
+        with self._locked():
+            self.endings.save(endings_path(self.path), progress)
 
     def _try_refresh(self) -> None:
         try:
@@ -175,7 +192,8 @@ class TokenStore:
             include_replaced: Whether each is followed by the tokens that it has replaced.
         """
         self._refresh()
-        tokens = [x for x in self._tokens.values() if include_replaced or not x.is_replaced]
+        self.endings.load(endings_path(self.path))
+        tokens = [x for x in self._list_tokens() if include_replaced or not x.is_replaced]
         return tuple(sorted(tokens, key=lambda token: (token.name, token.is_replaced)))
 
     def add(
@@ -196,19 +214,18 @@ class TokenStore:
         if (error := text_error(name)) is not None:  # it is the actor of the token's records
             raise ConfigInvalid(f"the token's name: {error}", remedy=InvalidText.remedy)
         secret = _generate_secret()
-        new_token = Token(
-            name, role, _digest(secret), expires_at_ms, datasets, application, system_time_ms()
-        )
+        new_token = Token(name, role, _digest(secret), expires_at_ms, datasets, application)
         _validate_restrictions(new_token)
         with self._locked():
-            if any(token.name == name for token in self._tokens.values()):
+            if self._list_named(name):
                 command = f"concordat-node token rotate {quote(name)}"
                 raise ConfigInvalid(
                     f"a token named {name} already exists",
                     remedy=f"To renew it, run `{command}`. To change its role or scope, revoke it "
                     "first. For another user, choose another name.",
                 )
-            self._write([*self._tokens.values(), new_token])
+            new_token = replace(new_token, created_at_ms=self._next_timestamp_ms(name))
+            self._write([*self._list_tokens(), new_token])
             return secret
 
     def rotate(self, name: str, *, expires_at_ms: int, overlap_ms: int) -> str | None:
@@ -223,30 +240,63 @@ class TokenStore:
         """
         secret, now_ms = _generate_secret(), system_time_ms()
         with self._locked():
-            current = next((token for token in self.all() if token.name == name), None)
-            if current is None:
+            if not (named := self._list_named(name)):
                 return None
-            tokens = []
-            for token in self._tokens.values():
-                until_ms = min(token.expires_at_ms, now_ms + overlap_ms)
-                if token.name != name:
-                    tokens.append(token)
-                elif until_ms > now_ms:
-                    tokens.append(replace(token, expires_at_ms=until_ms, is_replaced=True))
+            # After a rotation at another node, this one may have only the replaced token.
+            current = min(named, key=lambda token: token.is_replaced)
+            self._end(name, ends_at_ms=now_ms + overlap_ms if overlap_ms else 0)
             new_token = replace(
-                current, sha256=_digest(secret), expires_at_ms=expires_at_ms, created_at_ms=now_ms
+                current,
+                sha256=_digest(secret),
+                expires_at_ms=expires_at_ms,
+                created_at_ms=self._next_timestamp_ms(name),
+                is_replaced=False,
             )
-            self._write([*tokens, new_token])
+            kept = [x for x in self._list_tokens() if x.name != name or x.expires_at_ms > now_ms]
+            self._write([*kept, new_token])
             return secret
 
     def revoke(self, name: str) -> bool:
-        """Remove a token, and any that it has replaced. Return False if it does not exist."""
+        """End all tokens of a name. Return False if this node has none.
+
+        A name that has ended before is ended again, because another node may have a newer token.
+        """
         with self._locked():
-            remaining = [token for token in self._tokens.values() if token.name != name]
-            if len(remaining) == len(self._tokens):
-                return False
-            self._write(remaining)
-            return True
+            was_found = bool(self._list_named(name))
+            if was_found or self.endings.find(name):
+                self._end(name, ends_at_ms=0)
+                self._write(self._list_tokens())
+            return was_found
+
+    def _end(self, name: str, *, ends_at_ms: int) -> None:
+        self.endings.add([Ending(hash_name(name), self._next_timestamp_ms(name), ends_at_ms)])
+        self.endings.save(endings_path(self.path), self.endings.stored.progress)
+
+    def _next_timestamp_ms(self, name: str) -> int:
+        """Return the time, but later than all tokens and endings of a name: a Lamport timestamp."""
+        earlier_ms = [token.created_at_ms for token in self._list_named(name)]
+        earlier_ms += [ending.created_until_ms for ending in self.endings.find(name)]
+        return max(system_time_ms(), max(earlier_ms, default=0) + 1)
+
+    def _list_named(self, name: str) -> list[Token]:
+        return [token for token in self._list_tokens() if token.name == name]
+
+    def _list_tokens(self) -> list[Token]:
+        return list(filter(None, map(self._apply_endings, self._tokens.values())))
+
+    def _apply_endings(self, token: Token) -> Token | None:
+        """Return a token as its rotations have left it, or None if it has ended without overlap."""
+        ends_at_ms = self._find_end_ms(token)
+        if ends_at_ms is None:
+            return token
+        if ends_at_ms == 0:
+            return None
+        return replace(token, expires_at_ms=min(token.expires_at_ms, ends_at_ms), is_replaced=True)
+
+    def _find_end_ms(self, token: Token) -> int | None:
+        endings = self.endings.find(token.name)
+        times_ms = (x.ends_at_ms for x in endings if token.created_at_ms <= x.created_until_ms)
+        return min(times_ms, default=None)
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -258,6 +308,7 @@ class TokenStore:
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)
             self._refresh()
+            self.endings.load(endings_path(self.path))
             yield
         finally:
             os.close(directory)
@@ -298,7 +349,24 @@ class TokenStore:
             ) from None
         except (ValueError, KeyError, TypeError) as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error}") from None
-        self._replace({token.sha256: token for token in tokens}, file_version)
+        try:
+            self.endings.load(endings_path(self.path))
+        finally:  # a damaged file of endings must not keep a removed token alive
+            self._adopt_rotations(tokens)
+            self._replace({token.sha256: token for token in tokens}, file_version)
+
+    def _adopt_rotations(self, tokens: list[Token]) -> None:
+        """Add the endings of tokens that Concordat 0.5.0 has rotated, which it left in the file."""
+        current_ms = {token.name: token.created_at_ms for token in tokens if not token.is_replaced}
+        self.endings.add(
+            [
+                Ending(hash_name(token.name), token.created_at_ms, token.expires_at_ms)
+                for token in tokens
+                if token.created_at_ms < current_ms.get(token.name, 0)
+                and token.is_replaced
+                and self._find_end_ms(token) is None
+            ]
+        )
 
     def _replace(self, tokens: dict[str, Token], file_version: tuple[int, ...] | None) -> None:
         self.removed |= set(self._tokens.values()).difference(tokens.values())

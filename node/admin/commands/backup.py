@@ -174,8 +174,8 @@ def restore(
             copies=copies,
         )
     _print_losses(result.backup)
-    click.echo("tokens:      those added since are gone, and those revoked since are valid again.")
-    click.echo("             Check `concordat-node token list` before you start the node")
+    click.echo("tokens:      those added since are gone. The node learns from the ledger which")
+    click.echo("             ones were revoked or rotated")
     click.echo(f"settings:    repeat any later changes to {result.config.file}")
     print_ledger_copy(result.ledger_copy)
     print_key_storage(result.config)

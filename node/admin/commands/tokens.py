@@ -1,7 +1,9 @@
 """`token`: add, list, rotate and revoke bearer tokens."""
 
+import time
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import click
@@ -17,6 +19,7 @@ from node.errors import ConfigInvalid, Unavailable
 from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import is_hosted
 from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
+from node.replication.storage.leveldb import is_locked
 from node.roles import ROLES
 from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
@@ -26,6 +29,11 @@ TOKEN_DAYS = 90
 
 OVERLAP_HOURS, OVERLAP_HOURS_MAX = 24, 7 * 24
 """How long a rotated token keeps working, by default and at most."""
+
+RECORD_WAIT_S, STOPPED_WAIT_S = 20.0, 3.0
+"""How long to wait for a running node's certified record, and for a node that may be starting."""
+
+POLL_INTERVAL_S = 0.1
 
 _days_option = click.option(
     "--days",
@@ -87,7 +95,7 @@ def token_add(
         application=application,
     )
     report(secret, token=secret, name=name, role=role, expires=format_rfc3339(expires_at_ms))
-    _warn_about_other_nodes(config, "do not accept this token yet")
+    _warn_about_other_nodes(config)
 
 
 @token.command("rotate")
@@ -106,7 +114,7 @@ def token_rotate(config_path: Path, name: str, days: int, overlap_hours: int) ->
     """Replace the token NAME, and print the new one.
 
     It may have expired already. The new token has the same name, role, application and datasets, so
-    all grants stay usable.
+    all grants stay usable. The old one ends at all nodes of the department, as with `revoke`.
 
     \b
     concordat-node token rotate housing-app
@@ -127,7 +135,8 @@ def token_rotate(config_path: Path, name: str, days: int, overlap_hours: int) ->
     )
     click.echo(f"The new token expires on {format_time(expires_at_ms, zone)}.", err=True)
     click.echo(f"The old token {overlap}.", err=True)
-    _warn_about_other_nodes(config, "still have the old token instead of the new one")
+    _warn_about_other_nodes(config)
+    _wait_until_recorded(config, tokens, name, "rotation")
 
 
 @token.command("list")
@@ -171,16 +180,41 @@ def token_list(config_path: Path) -> None:
 @click.argument("name")
 @handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
-    """Revoke the token NAME immediately, but only at this node.
+    """Revoke the token NAME at all nodes of the department.
 
-    If it was rotated, this revokes both the old and the new token.
+    If it was rotated, this revokes both the old and the new token. The command fails unless the
+    revocation is certified on the ledger. It then still applies at this node, which records it as
+    soon as it can.
     """
     config = load_config_as_owner(config_path)
-    was_found = TokenStore(config.path(config.node.tokens)).revoke(name)
-    _warn_about_other_nodes(config, "still accept this token if they have it")
-    if not was_found:
+    tokens = TokenStore(config.path(config.node.tokens))
+    if not tokens.revoke(name) and not tokens.endings.find(name):
         raise _unknown_token(name)
     report(revoked=name)
+    _wait_until_recorded(config, tokens, name, "revocation")
+
+
+def _wait_until_recorded(config: Config, tokens: TokenStore, name: str, action: str) -> None:
+    """Wait until the node notes that a name's endings are certified. Raises Unavailable."""
+    # Unlike the ledger, the vault is in the department's own directory even if it is hosted.
+    vault = config.path(config.node.spool) / "vault"
+    if not vault.exists():
+        click.echo(f"The node will record the {action} when it is first started.", err=True)
+        return
+    endings, started_s = tokens.endings.find(name), time.monotonic()
+    while tokens.list_endings() and not endings <= tokens.endings.stored.progress.recorded:
+        is_running = is_locked(vault)
+        if time.monotonic() - started_s > (RECORD_WAIT_S if is_running else STOPPED_WAIT_S):
+            cause = "the ledger has not certified it" if is_running else "the node is not running"
+            step = "Run `concordat-node doctor`." if is_running else "Start the node."
+            raise Unavailable(
+                f"the {action} applies at this node, but {cause}. The token may still work at "
+                "other nodes, or after a restore",
+                remedy=f"{step} It records the {action} as soon as it can. If the token has leaked "
+                f"and you have other nodes, run `concordat-node token revoke {quote(name)}` there.",
+            )
+        time.sleep(POLL_INTERVAL_S)
+    click.echo(f"The {action} is on the ledger, from which any other nodes apply it.", err=True)
 
 
 def _unknown_token(name: str) -> ConfigInvalid:
@@ -202,7 +236,7 @@ def _compute_expiry_ms(config: Config, days: int) -> int:
     return system_time_ms() + days * DAY_MS
 
 
-def _warn_about_other_nodes(config: Config, consequence: str) -> None:
+def _warn_about_other_nodes(config: Config) -> None:
     from node.admin.offline_state import read_stored_state
 
     department = config.node.department
@@ -214,7 +248,7 @@ def _warn_about_other_nodes(config: Config, consequence: str) -> None:
                 return
             others = f"the other nodes of {department}"
     click.echo(
-        f"warning: {others} {consequence}. Copy {config.path(config.node.tokens)} to each node, "
-        "with the same owner and mode.",
+        f"warning: {others} do not accept this token yet. Copy {config.path(config.node.tokens)} "
+        "to each node, with the same owner and mode.",
         err=True,
     )

@@ -11,6 +11,7 @@ from functools import partial
 from node.admin.server.audit_log import set_up_audit_log
 from node.admin.server.drain import set_up_maintenance
 from node.admin.server.inventory import set_up_inventory
+from node.admin.server.token_replicator import set_up_token_replication
 from node.config import Config, load_hosted_config
 from node.gateway.exchange.admission import AdmissionController
 from node.gateway.exchange.external.bulk import VALID_MS as BULK_VALID_MS
@@ -147,6 +148,7 @@ def _set_up_department(
     )
     set_up_service_files(lifecycle, department)
     set_up_audit_log(lifecycle, department)
+    set_up_token_replication(lifecycle, department)
     return department
 
 

@@ -34,6 +34,7 @@ SENTENCES = {
     "node.admin-event": N_("%(by)s logged an administrative event."),
     "node.admin-event/signed-in": N_("A user of %(by)s signed in to the console."),
     "node.admin-event/node-changed": N_("%(by)s logged a change at its node."),
+    "node.admin-event/token-ended": N_("%(by)s revoked or rotated a token."),
     "node.admin-event/exchanges-shown": N_("A user of %(by)s viewed details of exchanges."),
     "node.admin-event/openings-shown": N_("A user of %(by)s opened receipts."),
     "node.admin-event/queries-shown": N_("A user of %(by)s viewed whom receipts are about."),

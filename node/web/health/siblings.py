@@ -50,8 +50,7 @@ HASH_WAIT_S = 1.0
 """How long a comparison waits for digests. A later one picks up those of large files."""
 
 _REMEDY = LocalizedText(
-    "Give all nodes the same [sources], and copy the current file to the nodes that lack it. A "
-    "token that was revoked at one node works at the others until they have its file."
+    "Give all nodes the same [sources], and copy the current file to the nodes that lack it."
 )
 
 _Histories = dict[str, History]

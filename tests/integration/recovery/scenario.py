@@ -191,9 +191,8 @@ class Scenario:
         ok(self.book(write_key))
         bundle = consortium.folder / f"{name}.bundle.json"
         bundle.write_bytes(self.fetch_bundle(lookup).raise_for_status().content)
-        for node in consortium.list_nodes(PROVIDER):
-            revoke = page_command("concordat-node token revoke", {"benefits-app": name})
-            consortium.run(revoke, cwd=node.folder)
+        revoke = page_command("concordat-node token revoke", {"benefits-app": name})
+        consortium.run(revoke, cwd=consortium.list_nodes(PROVIDER)[0].folder)
         played = Round(
             held_grant=lookup.grant_id,
             lookups=[lookup],

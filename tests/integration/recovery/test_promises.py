@@ -44,7 +44,7 @@ VALID, COULD_NOT_RUN, UNCONFIRMED = 0, 3, 4
 """Exit codes of `concordat audit`."""
 
 LOSSES = {
-    "provider-restored": {"accesses", "rows limit", "subjects limit", "token revocations"},
+    "provider-restored": {"accesses", "rows limit", "subjects limit"},
     "provider-restored-from-recent-backup": {"accesses"},
     "consumer-restored": {"exchange records"},
     "provider-node-lost": {"accesses", "rows limit", "subjects limit"},
@@ -262,13 +262,10 @@ def test_staff_can_sign_in(scenario: Scenario) -> None:
     in_parallel(sign_in, PARTIES)
 
 
-def test_revoked_tokens_stay_revoked(scenario: Scenario, recovery: Recovery) -> None:
+def test_revoked_tokens_stay_revoked(scenario: Scenario) -> None:
     for played in scenario.rounds:
         response = scenario.consortium.get(PROVIDER, played.revoked_token, "/v1/datasets")
-        if recovery.may_lose("token revocations", played):
-            assert response.is_success and "revoke" in recovery.output.lower()
-        else:
-            assert response.status_code == 401
+        assert response.status_code == 401
 
 
 @pytest.fixture(scope="module")
