@@ -208,8 +208,8 @@ def _wait_until_recorded(config: Config, tokens: TokenStore, name: str, action: 
             cause = "the ledger has not certified it" if is_running else "the node is not running"
             step = "Run `concordat-node doctor`." if is_running else "Start the node."
             raise Unavailable(
-                f"the {action} applies at this node, but {cause}. The token may still work at "
-                "other nodes, or after a restore",
+                f"the {action} applies at this node, but {cause}. Other nodes, or a restored one, "
+                "may still accept the old token",
                 remedy=f"{step} It records the {action} as soon as it can. If the token has leaked "
                 f"and you have other nodes, run `concordat-node token revoke {quote(name)}` there.",
             )

@@ -51,9 +51,15 @@ log = structlog.get_logger("concordat")
 
 
 class TokenReplicator:
-    """Shares the endings of one department's tokens. Use it only on the event loop."""
+    """Shares the endings of one department's tokens. Use it only on the event loop.
+
+    Attributes:
+        is_current: Set once the node has applied the endings that it missed while it was stopped,
+            or has found that it cannot learn of any.
+    """
 
     def __init__(self, department: DepartmentContext) -> None:
+        self.is_current = asyncio.Event()
         self._department = department
         self._node, self._tokens = department.node, department.tokens
         self._started_s = time.monotonic()
@@ -138,7 +144,7 @@ class TokenReplicator:
             await self.save()
 
     async def catch_up(self) -> float | None:
-        """Set `tokens_are_current`, unless the node has to wait longer (rule 4)."""
+        """Set `is_current`, unless the node has to wait longer (rule 4)."""
         node = self._node
         has_siblings = bool(list_siblings(node, self._department.name))
         if has_siblings and not await node.certified_barrier(timeout_s=BARRIER_TIMEOUT_S):
@@ -146,7 +152,7 @@ class TokenReplicator:
             if node.catch_up.blocks_behind or not has_waited:
                 return None
         await self.follow()
-        self._department.tokens_are_current.set()
+        self.is_current.set()
         return DONE
 
     def _list_unrecorded(self) -> list[Ending]:
@@ -178,6 +184,7 @@ def set_up_token_replication(lifecycle: Lifecycle, department: DepartmentContext
     replicator = TokenReplicator(department)
     lifecycle.add_rpc_handlers({ENDINGS_METHOD: replicator.serve}, department=department.name)
     lifecycle.node.catch_up.preparations.append(replicator.prepare_to_serve)
+    lifecycle.node.catch_up.start_conditions.append(replicator.is_current)
     # Separate workers, so that a full disk or a missing quorum stops none of the other steps.
     for step in (replicator.follow, replicator.save, replicator.send):
         worker = partial(run_periodically, step, interval_s=INTERVAL_S)

@@ -16,6 +16,9 @@ from node.errors import LocalizedText
 STARTUP_GRACE_S = 5.0
 """Seconds after the start during which requests wait. A new ledger needs only an election."""
 
+START_CONDITIONS_WAIT_S = STARTUP_GRACE_S + 2.0
+"""Seconds that a request waits for `start_conditions`, which may use up the grace period."""
+
 ESTIMATE_AFTER_S = 2.0
 """Seconds of progress from which the remaining time is estimated."""
 
@@ -27,6 +30,7 @@ class CatchUp:
         completed: Set once the node has caught up for the first time, in any run.
         blocks_behind: Blocks that other nodes have reported, and this one lacks.
         preparations: Awaited in order once a new node has the whole ledger, before it serves.
+        start_conditions: Awaited after every start, before the node serves clients from its ledger.
     """
 
     def __init__(self, *, is_completed: bool, clock: Callable[[], float] = time.monotonic) -> None:
@@ -35,6 +39,7 @@ class CatchUp:
             self.completed.set()
         self.blocks_behind = 0
         self.preparations: list[Callable[[], Awaitable[None]]] = []
+        self.start_conditions: list[asyncio.Event] = []
         self._height = 0
         self._clock = clock
         self._started_s = clock()
@@ -78,6 +83,14 @@ class CatchUp:
                 async with asyncio.timeout(self._started_s + STARTUP_GRACE_S - self._clock()):
                     await self.completed.wait()
         return self.completed.is_set()
+
+    async def wait_for_start_conditions(self) -> bool:
+        """Return whether all `start_conditions` are met, after waiting briefly for them."""
+        with suppress(TimeoutError):
+            while self.start_conditions:
+                await asyncio.wait_for(self.start_conditions[0].wait(), START_CONDITIONS_WAIT_S)
+                self.start_conditions = [x for x in self.start_conditions if not x.is_set()]
+        return not self.start_conditions
 
 
 def _format_estimate(seconds: float | None) -> str:

@@ -65,8 +65,6 @@ class DepartmentContext:
         hosted_departments: Empty for a department that is itself hosted.
         pending_sign_ins: Console sign-ins as (pseudonym, role) that are not yet logged on the
             ledger.
-        tokens_are_current: Set once the node has applied the revocations that it missed while it
-            was stopped, or has found that it cannot learn of any.
         alerts: Cache of the anomalies. Some come from this department's vault, so it is not shared.
     """
 
@@ -88,7 +86,6 @@ class DepartmentContext:
     consent: ConsentComponents
     hosted_departments: tuple["DepartmentContext", ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
-    tokens_are_current: asyncio.Event = field(default_factory=asyncio.Event)
     alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
     @property

@@ -202,7 +202,7 @@ class AdmissionMiddleware:
     async def _admit_to_api(self, scope: Scope, receive: Receive, send: Send) -> None:
         path, headers = scope["path"], Headers(scope=scope)
         check_in_service(self._node, path)
-        await check_caught_up(self._department, path)
+        await check_caught_up(self._node, path)
         if path in HEALTH_PATHS:
             scope["state"]["department"] = self._department
             await self._api(scope, receive, send)
@@ -257,7 +257,7 @@ class AdmissionMiddleware:
                 check_in_service(self._node, scope["path"])
                 scope["state"]["session"] = user
                 if user is not None or scope["path"] != "/console":  # otherwise the sign-in form
-                    await check_caught_up(self._department, scope["path"])
+                    await check_caught_up(self._node, scope["path"])
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
                 if user is not None:  # the session may have ended while the body was arriving
                     scope["state"]["session"] = console.get_session(cookies)

@@ -1,14 +1,10 @@
 """Which routes a node serves while it is out of service or has not caught up yet."""
 
-import asyncio
 import re
-from contextlib import suppress
 
 from contracts.consortium import find_retired_department_refusal, get_serving_department
 from node.gateway.exchange.errors import ExchangeRefused
-from node.replication.runtime.catch_up import STARTUP_GRACE_S
 from node.replication.runtime.node import Node
-from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem, refusal_problem
 
 ALWAYS_SERVED = (
@@ -26,9 +22,6 @@ STATIC_PREFIX = "/console/static/"
 
 NEEDS_NO_LEDGER = re.compile(r"/|/(docs|redoc|ui)(/.*)?|/console/(node|role|sign|static/).*")
 """Further paths that a node serves before it has caught up: documentation, sign-in and health."""
-
-TOKENS_WAIT_S = STARTUP_GRACE_S + 2.0
-"""Longer than a restarted node looks for a leader, so that an outage fails no request."""
 
 
 def check_in_service(node: Node, path: str) -> None:
@@ -49,21 +42,11 @@ def check_in_service(node: Node, path: str) -> None:
     raise Problem("clock-unconfirmed", reason, retry_after_ms=10_000)
 
 
-async def check_caught_up(owner: DepartmentContext, path: str) -> None:
-    """Raise the Problem `catching-up` if this path needs the ledger, and the node lacks it.
-
-    That includes the tokens that a sibling has revoked while this node was stopped.
-    """
-    node = owner.node
-    waits = [x.tokens_are_current for x in owner.departments if not x.tokens_are_current.is_set()]
-    if node.has_caught_up and not waits:
+async def check_caught_up(node: Node, path: str) -> None:
+    """Raise the Problem `catching-up` if this path needs the ledger, and the node lacks it."""
+    catch_up = node.catch_up
+    is_ready = node.has_caught_up and not catch_up.start_conditions
+    if is_ready or path in ALWAYS_SERVED or NEEDS_NO_LEDGER.fullmatch(path):
         return
-    if path in ALWAYS_SERVED or NEEDS_NO_LEDGER.fullmatch(path):
-        return
-    if await node.catch_up.wait_during_startup():
-        with suppress(TimeoutError):
-            async with asyncio.timeout(TOKENS_WAIT_S):
-                for event in waits:
-                    await event.wait()
-                return
-    raise Problem("catching-up", node.catch_up.describe_progress(), retry_after_ms=10_000)
+    if not (await catch_up.wait_during_startup() and await catch_up.wait_for_start_conditions()):
+        raise Problem("catching-up", catch_up.describe_progress(), retry_after_ms=10_000)

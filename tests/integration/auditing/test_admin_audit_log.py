@@ -27,7 +27,8 @@ def disable_periodic_flush(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def flush_events(harness: Harness, log: AuditLog) -> list[str]:
     """Flush the admin log, and return what the new admin events are about."""
-    node, sql = harness.provider.node, "SELECT about FROM admin_events ORDER BY height"
+    node = harness.provider.node
+    sql = "SELECT about FROM admin_events WHERE act != 'token-ended' ORDER BY height"
 
     def rows() -> list[str]:
         return [about for (about,) in query_ledger(node, sql)]

@@ -183,6 +183,26 @@ def test_hosted_department_tokens_see_only_its_own_data(cluster: Cluster) -> Non
         operator.request("GET", "/v1/metrics")
 
 
+def test_revocation_by_a_hosted_department_is_its_own(cluster: Cluster) -> None:
+    secrets = {
+        name: TokenStore(cluster[name].folder / "tokens.json").add(
+            name="leaver", role="auditor", expires_at_ms=2**50
+        )
+        for name in (CONSUMER, PROVIDER)
+    }
+    config = cluster[CONSUMER].folder / "node.toml"
+    run(build_command("concordat-node", "token", "revoke", "leaver", "--config", str(config)))
+    events = cluster[CONSUMER].client("auditor").get("/v1/records?kind=node.admin-event&limit=100")
+    authors = [x["department"] for x in events["items"] if x["body"]["act"] == "token-ended"]
+    assert authors == [CONSUMER]
+    url = f"{cluster[CONSUMER].url}/v1/whoami"
+    statuses = [
+        httpx2.get(url, headers={"Authorization": f"Bearer {x}"}, trust_env=False).status_code
+        for x in secrets.values()
+    ]
+    assert statuses == [401, 200]
+
+
 def test_hosted_department_cannot_resolve_pseudonyms_of_host(cluster: Cluster) -> None:
     grant_id, hosted = create_grant(cluster, PROVIDER, CONSUMER, "lines"), cluster[PROVIDER]
     # A hosted department can sign with any pseudonym, including one of its host's.

@@ -51,15 +51,11 @@ def add_csv(nodes: Siblings, name: str) -> Path:
     return path
 
 
-async def token_is_revoked_at_one_node(nodes: Siblings) -> None:
+async def token_is_added_at_one_node(nodes: Siblings) -> None:
     options = ["--config", str(nodes[FIRST].config.file)]
     scope = ["--role", "auditor", "--dataset", "a/b", "--dataset", "a/c"]
     added = CliRunner().invoke(main, ["token", "add", "guest", *scope, *options])
     assert "other nodes" in added.stderr and len(added.stdout.split()) == 1
-    copy_tokens_in_another_format(nodes)
-    await wait_for_both(nodes, "ok")
-    revoked = CliRunner().invoke(main, ["token", "revoke", "guest", *options])
-    assert "other nodes" in revoked.stderr and "tokens.json" in revoked.stderr
     await wait_for_both(nodes, "failed", "tokens.json")
     copy_tokens_in_another_format(nodes)
     await wait_for_both(nodes, "ok")
@@ -104,7 +100,7 @@ def test_differences_fail_a_check_until_they_are_removed(
 
     async def scenario(nodes: Siblings) -> None:
         await nodes.start(SECOND)
-        await token_is_revoked_at_one_node(nodes)
+        await token_is_added_at_one_node(nodes)
         await file_is_configured_and_then_replaced_at_one_node(nodes)
         await failure_is_reported_while_the_node_serves(nodes)
         await other_department_gets_no_digests(nodes)

@@ -191,7 +191,7 @@ class Scenario:
         ok(self.book(write_key))
         bundle = consortium.folder / f"{name}.bundle.json"
         bundle.write_bytes(self.fetch_bundle(lookup).raise_for_status().content)
-        revoke = page_command("concordat-node token revoke", {"benefits-app": name})
+        revoke = page_command("concordat-node token revoke benefits-app", {"benefits-app": name})
         consortium.run(revoke, cwd=consortium.list_nodes(PROVIDER)[0].folder)
         played = Round(
             held_grant=lookup.grant_id,

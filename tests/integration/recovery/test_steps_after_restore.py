@@ -32,7 +32,7 @@ from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
-REVIVED_TOKENS = ("removed token demo-auditor", "changed token demo-operator")
+LOST_TOKEN = "changed token demo-operator"
 
 
 def replace_token(department: DepartmentContext, name: str) -> None:
@@ -111,18 +111,16 @@ async def resolve_steps(pair: Pair, lost_key: bytes, backup: Path) -> None:
     resolved = (
         f"revoke-key {lost_key.hex()[:16]}",
         f"change-voters --join {node_id.hex()[:16]}",
-        *REVIVED_TOKENS,
+        LOST_TOKEN,
         "none has been made yet",
     )
     steps = await list_steps(new)
     for text in (*resolved, "on this node: registry/residents.", "should host transport"):
         assert text in steps
     assert new.node.identity.record_key.hex()[:16] not in steps
+    assert "demo-auditor" not in steps
+    new.tokens.add(name="demo-operator", role="operator", expires_at_ms=2**41)
     await asyncio.to_thread(create_backup, new.config.file, backup)
-    steps = await list_steps(new)
-    assert [text for text in REVIVED_TOKENS if text not in steps] == []
-    new.tokens.revoke("demo-auditor")
-    replace_token(new, "demo-operator")
     await _submit(new, "key.revoke", KeyRevoke(lost_key, "lost"), None)
     await pass_proposal(pair, ChangeVoters((node_id,), ()))
     steps = await list_steps(new)

@@ -1,13 +1,16 @@
 """Scenarios in which every node is alive, but one is wrong or has lost a part of its access."""
 
+import shutil
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
 
+import httpx2
 from support.json_api import Reply
 from support.write_load import wait_for
 
+from node.web.tokens import TokenStore
 from system.faults.availability.deployment import (
     API_TABLE,
     CONSUMER,
@@ -23,6 +26,7 @@ from system.faults.availability.deployment import (
 from system.faults.availability.outcome import (
     BEYOND_DEADLINE_S,
     CONTROL_S,
+    DETECTION_S,
     Outcome,
     measure_recovery_s,
     run_fault,
@@ -281,16 +285,27 @@ def different_files(
 def token_revoked(
     applications: Applications, _duration_s: float, node: str = FIRST_NODE
 ) -> Outcome:
-    """A token is revoked at one node only."""
+    """A token is revoked at one node, and the token file is not copied to the other."""
     deployment = applications.deployment
-    file = deployment[node].folder / "tokens.json"
-    original = file.read_bytes()
-    try:
-        output = deployment.administer(node, "token", "revoke", "demo-reporter")
-        outcome = _run_until_reported(applications, file.name)
-    finally:
-        file.write_bytes(original)
-    _wait_until_cleared(deployment, file.name)
-    if "other node" not in output:
-        outcome.violations.append(f"the command does not mention the other node: {output!r}")
+    secret = TokenStore(deployment[node].folder / "tokens.json").add(
+        name="leaked", role="auditor", expires_at_ms=2**50
+    )
+    for other in set(PROVIDER_NODES) - {node}:
+        shutil.copy(deployment[node].folder / "tokens.json", deployment[other].folder)
+
+    def list_statuses() -> set[int]:
+        headers = {"Authorization": f"Bearer {secret}"}
+        urls = (f"{deployment[name].url}/v1/datasets" for name in PROVIDER_NODES)
+        return {httpx2.get(url, headers=headers, trust_env=False).status_code for url in urls}
+
+    assert list_statuses() == {200}
+    outcome = Outcome([])
+    with OpenLoop({partial(applications.look_up, FILE_TABLE): 1}) as load:
+        deployment.administer(node, "token", "revoke", "leaked")
+        try:
+            wait_for(lambda: list_statuses() == {401}, "both to refuse it", timeout_s=DETECTION_S)
+        except AssertionError as error:
+            outcome.violations.append(str(error))
+        time.sleep(CONTROL_S)  # other tokens keep working
+    outcome.required = load.samples
     return outcome
