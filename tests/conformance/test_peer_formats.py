@@ -40,6 +40,7 @@ PLAIN_ENCODINGS = {
     "admin.founding.channel: json.encode(request)",
     "admin.founding.channel: json.encode(response)",
     "admin.server.drain: json.encode(status)",
+    "admin.server.token_replicator: json.encode(endings)",
     "web.health.runtime_checks: json.encode(response, enc_hook=str)",
     "web.health.siblings: json.encode(self._list_copies())",
     # Not sent to a peer.

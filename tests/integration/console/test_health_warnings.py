@@ -170,7 +170,10 @@ def test_command_in_the_notice_resolves_an_expiring_token(
         assert finding in reminder and "Backup" in email and "Backup" not in reminder
 
         [command] = re.findall("`concordat-node (token [^`]+)`", email)
-        assert CliRunner().invoke(main, shlex.split(command)).exit_code == 0
+        # The command waits for the node, and cannot see a lock of its own process.
+        monkeypatch.setattr("node.admin.commands.tokens.is_locked", lambda _: True)
+        result = await asyncio.to_thread(CliRunner().invoke, main, shlex.split(command))
+        assert result.exit_code == 0
         await refresh(department)
         assert "front desk" not in await read_page(department)
 

@@ -126,7 +126,7 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     new = tmp_path / "new"
     shown = run_ok("restore", file, new)
     assert "propose replace-node housing housing.enrolment.json --votes" in shown
-    assert "revoked since are valid again" in shown
+    assert "those added since are gone" in shown
     assert f"as of {contents.created_at}\nlost:" in shown and "recover-ledger" not in shown
     before, after = load_identity(node_dir / "keys"), load_identity(new / "keys")
     assert after.node_id != before.node_id and after.record_key != before.record_key
