@@ -267,9 +267,9 @@ def _check_changes(department: DepartmentContext, changes: list[str]) -> Iterato
             names=", ".join(changes),
         )
         remedy = LocalizedText(
-            "A token that was removed or changed is valid again: run `concordat-node token revoke "
-            "NAME --config %(file)s`, or `token rotate` with `--overlap-hours 0` if it is still "
-            "needed. Repeat the other changes, and then create a backup.",
+            "Repeat these changes, and then create a backup. If `token list` still shows a removed "
+            "token, run `concordat-node token revoke NAME --config %(file)s`. Renew a changed one "
+            "with `token rotate` or `token add`.",
             file=quote(str(department.config.file)),
         )
         yield _warn(text, remedy, department=department.name)
