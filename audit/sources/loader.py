@@ -102,7 +102,7 @@ def _open_directory(target: str, *, check_files: bool) -> AbstractContextManager
         return DirectorySource(_find_data_directory(path), check=check_files)
     if (path / STATUS_FILE).is_file():
         return open_mirror_source(path)
-    if (path / "checkpoint").is_file():
+    if (path / "checkpoint").is_file() or (path / "tile").is_dir():
         return ExportSource(path)
     return DirectorySource(path, check=check_files)
 

@@ -12,7 +12,7 @@ FINDINGS: dict[str, Explanation] = {
         "Confirm its fingerprint with a founder by telephone.",
     ),
     "file-corrupt": Explanation(
-        "A store file does not match its own checksums.",
+        "A store's file does not match its checksums, or an export's file its checkpoint.",
         "The copy or the disk is corrupt, or was tampered with. Copy it again and compare the "
         "copies.",
     ),

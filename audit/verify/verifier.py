@@ -1,7 +1,7 @@
 """Verification of a whole ledger, read from a `LedgerSource`, in nine steps.
 
     1  genesis       every founder signed it, and its keys and settings are valid
-    2  files         the store's files match their checksums (data directories only)
+    2  files         a store's files match their checksums, an export's files its checkpoint
     3  leaves        canonical encoding, authors' signatures, attachments
     4  blocks        heights, hash links, times, tree sizes and roots
     5  contracts     on replay, every record is accepted and every state root matches
@@ -214,6 +214,7 @@ class Verifier:
         level: Level = "full",
         trusted_checkpoint: Checkpoint | None = None,
         scratch: ScratchStore | None = None,
+        is_export: bool = False,
         incremental: bool = False,
         certified_height: int = 0,
         progress: Callable[[str, int], None] = lambda step, done: None,
@@ -224,6 +225,7 @@ class Verifier:
             submit: Starts the verification of a segment, inline or on a worker.
             trusted_checkpoint: The last checkpoint that this auditor verified, for step 9.
             scratch: A store for data that does not fit in memory.
+            is_export: Whether the source is a ledger export, whose files are to be checked.
             incremental: Whether to resume from the progress in `scratch`, and to save the verified
                 ledger there (`audit.verify.resume`). The source must then end with a certified
                 block, and missing attachments are not a finding. After a finding, the caller must
@@ -242,6 +244,7 @@ class Verifier:
         self._trusted_checkpoint = trusted_checkpoint
         self._report_progress = progress
         self._scratch = scratch
+        self._is_export = is_export
         self._is_incremental = incremental
         self._replay = Replay(
             genesis, derive=source.is_full_store, scratch=scratch, persist=incremental
@@ -379,13 +382,10 @@ class Verifier:
             if read_ledger_id(self._source) not in (None, self._first_genesis.ledger_id):
                 self._add_finding("ledger-mismatch", "block 1", "it has a different genesis")
                 raise _Abort
+            if self._is_export:
+                self._find_corrupt_files("every file matches the checkpoint")
             return
-        corruptions = 0
-        for location, description in self._source.find_corruption():
-            corruptions += 1
-            self._add_finding("file-corrupt", location, description)
-        if corruptions == 0:
-            self.result.steps["files"] = "all checksums match"
+        self._find_corrupt_files("all checksums match")
         stored = self._source.get(store_keys.GENESIS_MARK)
         if stored is None:
             self._add_finding("key-missing", "store", "it contains no ledger", step="files")
@@ -393,6 +393,11 @@ class Verifier:
         if stored != self._genesis.genesis_bytes:
             self._add_finding("ledger-mismatch", "store", "it has a different genesis")
             raise _Abort
+
+    def _find_corrupt_files(self, summary: str) -> None:
+        for location, description in self._source.find_corruption():
+            self._add_finding("file-corrupt", location, description)
+        self.result.steps["files"] = summary  # `run` removes it if the step has failed
 
     # Steps 3 to 5.
 

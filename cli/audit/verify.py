@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from audit.sources.directory import DirectorySource
+from audit.sources.export_source import ExportSource
 from audit.sources.loader import open_ledger
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.spill import ScratchStore
@@ -108,7 +109,7 @@ def verify(
         checkpoint_store.save(result.anchor)
     document = _as_json(target, result)
     document["certified_later"] = [asdict(record) for record in orphaned]
-    document["confirmed"] = is_confirmed
+    document["confirmed"] = None if trusted is None else is_confirmed
 
     def print_text() -> None:
         _print_result(target, result, level)
@@ -144,6 +145,7 @@ def _run_verifier(
             level=level,
             trusted_checkpoint=trusted_checkpoint,
             scratch=scratch,
+            is_export=isinstance(source, ExportSource),
             progress=lambda step, done: update(done, description=step),
         ).run()
 
