@@ -13,6 +13,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from audit.proofs.bundle_facts import (
+    BundleFacts,
+    ContentStatus,
+    KeyFacts,
+    OpeningFacts,
+    SignerFacts,
+    VoidFacts,
+    WriteFacts,
+)
 from audit.proofs.bundle_text import describe_bundle
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import (
@@ -83,7 +92,7 @@ def verify_bundle(
     if signed := statement.request_signature:
         _verify_request_signature(signed, record.header.ledger_id, grant, line.version, receipt)
     first_ledger_id, response = certified.first_ledger_id, (write or receipt).response
-    facts = {
+    facts: BundleFacts = {
         "exchange_id": receipt.exchange_id.hex(),
         "first_ledger_id": first_ledger_id.hex(),
         "height": header.height,
@@ -109,14 +118,14 @@ def verify_bundle(
             statement, first_ledger_id, receipt, terms, write and write.request.call
         ),
         "write": write and _get_write_facts(write),
-        "response": response and response.hex(),
+        "response": response.hex() if response else None,
         "content": _match_content(statement.openings.response, content, first_ledger_id, response),
         "is_acknowledged": ack is not None,
-        "void": void and {"reason": void.reason, "delivered_bytes": void.delivered_bytes},
+        "void": void and VoidFacts(reason=void.reason, delivered_bytes=void.delivered_bytes),
         "grant_voids": grant.voided,
         **_verify_signers(statement, certified, grant, header.height, ack),
     }
-    return describe_bundle(facts), facts
+    return describe_bundle(facts), dict(facts)
 
 
 def _require(belongs: bool) -> None:
@@ -159,7 +168,7 @@ def _verify_signers(
     grant: Grant,
     height: int,
     acknowledgement: Acknowledgement | None,
-) -> dict[str, Any]:
+) -> SignerFacts:
     """Return who held each key, and what the consumer's keys therefore prove.
 
     A signature binds the consumer unless the provider or the provider's host held the key, or the
@@ -168,12 +177,12 @@ def _verify_signers(
     receipt_key = _verify_item_key(certified, statement.receipt)
     providers = {grant.request.provider, receipt_key.host} - {None}
 
-    def describe(key: KeyState) -> dict[str, Any]:
+    def describe(key: KeyState) -> KeyFacts:
         _require(key.department == grant.consumer)
         binds = key.host not in providers and not is_revoked_before(key, height)
         return {"host": key.host, "revoked_height": key.revoked_height, "binds_consumer": binds}
 
-    keys: dict[str, Any] = {
+    keys: dict[str, KeyFacts | None] = {
         "receipt": {"host": receipt_key.host, "revoked_height": receipt_key.revoked_height},
         "request": None,
         "acknowledgement": None,
@@ -182,12 +191,13 @@ def _verify_signers(
     if signed := statement.request_signature:
         key = _verify_key(certified, signed.key, signed.key_state)
         _require(key.since_height <= height)
-        keys["request"] = describe(key)
-        is_signed = keys["request"]["binds_consumer"]
+        keys["request"] = request_key = describe(key)
+        is_signed = request_key["binds_consumer"]
     if statement.acknowledgement and acknowledgement:
-        keys["acknowledgement"] = describe(_verify_item_key(certified, statement.acknowledgement))
+        key = _verify_item_key(certified, statement.acknowledgement)
+        keys["acknowledgement"] = acknowledgement_key = describe(key)
         has_details = acknowledgement.response is not None  # not so for an external exchange
-        is_delivered = keys["acknowledgement"]["binds_consumer"] and has_details
+        is_delivered = acknowledgement_key["binds_consumer"] and has_details
     return {
         "keys": keys,
         "requested_ms": signed.created_ms if signed else None,
@@ -208,7 +218,7 @@ def _verify_key(certified: CertifiedView, key: bytes, part: StatePart) -> KeySta
     return state
 
 
-def _get_write_facts(write: WriteOutcome) -> dict[str, Any]:
+def _get_write_facts(write: WriteOutcome) -> WriteFacts:
     return {"operation": write.request.operation, "outcome": write.outcome, "status": write.status}
 
 
@@ -254,7 +264,7 @@ def _verify_openings(
     receipt: Receipt,
     terms: GrantRequest,
     call_commitment: bytes | None,
-) -> dict[str, Any]:
+) -> OpeningFacts:
     def verify(value: bytes | None, role: Role, blinding: bytes, content: bytes) -> None:
         _require(
             is_valid_opening(
@@ -263,7 +273,7 @@ def _verify_openings(
         )
 
     openings = statement.openings
-    facts: dict[str, Any] = dict.fromkeys(("fields", "query", "case", "official"))
+    facts = OpeningFacts(fields=None, query=None, case=None, official=None)
     if call := openings.call:
         content = encode((terms.provider, terms.dataset, call.text.encode()))
         verify(call_commitment, "write", call.blinding, content)
@@ -288,8 +298,7 @@ def _match_content(
     content: ContentReader | None,
     first_ledger_id: bytes,
     response: bytes | None,
-) -> str:
-    """Return "matches", "does-not-match", "not-attached" or "no-opening"."""
+) -> ContentStatus:
     if opened is None:
         return "not-attached" if content is None else "no-opening"
     # Otherwise the first chunk of a file could pass for a head, and the rest for the whole file.

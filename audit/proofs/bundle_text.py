@@ -7,14 +7,12 @@ signature or its acknowledgement, and the delivery only through its acknowledgem
 import json
 from collections.abc import Iterator
 from itertools import chain
-from typing import Any
 
+from audit.proofs.bundle_facts import BundleFacts
 from contracts.limits import ROWS_MIN
 from contracts.text_formatting import escape_control_characters
 from contracts.vocabularies import explain_term
 from ledger.timestamps import format_time
-
-Facts = dict[str, Any]
 
 _CONTENT = {
     "matches": "The attached content matches: {source} it is exactly what was released.",
@@ -31,7 +29,7 @@ _OFFICIALS = {
 }
 
 
-def describe_bundle(facts: Facts) -> tuple[str, ...]:
+def describe_bundle(facts: BundleFacts) -> tuple[str, ...]:
     """Return one line of English per sentence, given the facts from `verify_bundle`."""
     sentences = chain(
         _describe_release(facts),
@@ -58,14 +56,14 @@ def _quote_query(query: str) -> str:
     return query
 
 
-def _attribute_delivery(facts: Facts) -> str:
+def _attribute_delivery(facts: BundleFacts) -> str:
     """Return the start of a sentence that only an acknowledgement can confirm."""
     if facts["is_delivery_proven"]:
         return f"{facts['provider']} and {facts['consumer']} agree that"
     return f"{facts['provider']} states that"
 
 
-def _describe_release(facts: Facts) -> Iterator[str]:
+def _describe_release(facts: BundleFacts) -> Iterator[str]:
     provider, consumer, time = facts["provider"], facts["consumer"], format_time(facts["time_ms"])
     dataset = f"{provider}/{facts['dataset']}"
     source = _attribute_delivery(facts)
@@ -90,10 +88,11 @@ def _describe_release(facts: Facts) -> Iterator[str]:
     yield f"{provider} states that the dataset's title is now {_quote(facts['title'])}."
 
 
-def _describe_signatures(facts: Facts) -> Iterator[str]:
+def _describe_signatures(facts: BundleFacts) -> Iterator[str]:
     consumer, keys = facts["consumer"], facts["keys"]
-    if keys["request"] and keys["request"]["binds_consumer"]:
-        yield f"{consumer} signed the request, and dated it {format_time(facts['requested_ms'])}."
+    requested_ms = facts["requested_ms"]
+    if requested_ms is not None and keys["request"] and keys["request"]["binds_consumer"]:
+        yield f"{consumer} signed the request, and dated it {format_time(requested_ms)}."
         if not facts["is_delivery_proven"]:
             yield (
                 "That signature proves one request, but not the delivery, the receipt's data "
@@ -111,7 +110,7 @@ def _describe_signatures(facts: Facts) -> Iterator[str]:
             yield f"If it did, the node of {facts['provider']} may still have its signature."
 
 
-def _describe_keys(facts: Facts) -> Iterator[str]:
+def _describe_keys(facts: BundleFacts) -> Iterator[str]:
     provider, consumer = facts["provider"], facts["consumer"]
     for part, key in facts["keys"].items():
         if key is None:
@@ -129,24 +128,26 @@ def _describe_keys(facts: Facts) -> Iterator[str]:
             yield f"So that signature adds nothing to the word of {provider}."
 
 
-def _describe_request(facts: Facts) -> Iterator[str]:
-    source = f"{facts['consumer' if facts['is_request_proven'] else 'provider']} states that"
+def _describe_request(facts: BundleFacts) -> Iterator[str]:
+    speaker = facts["consumer"] if facts["is_request_proven"] else facts["provider"]
+    source = f"{speaker} states that"
     if facts["case"] is not None:
         yield f"{source} the case is {_quote(facts['case'])}."
     if official := facts["official"]:
         yield f"{source} {_OFFICIALS[official['kind']].format(name=_quote(official['name']))}."
     if facts["application"]:
         yield f"{source} the application {facts['application']} made the request."
-    if facts["fields"] is not None:
+    if facts["fields"] is not None and facts["query"] is not None:
         yield f"{source} the requested fields were {', '.join(map(_quote, facts['fields']))}."
         yield f"{source} the query was {_quote_query(facts['query'])}."
     elif facts["query"] is not None:  # from a write's outcome, which the signature does not cover
         yield f"{_attribute_delivery(facts)} the call was {_quote_query(facts['query'])}."
-    if undisclosed := [name for name in ("case", "official", "query") if facts[name] is None]:
+    opened = {"case": facts["case"], "official": facts["official"], "query": facts["query"]}
+    if undisclosed := [name for name, value in opened.items() if value is None]:
         yield f"Not disclosed in this file: {', '.join(undisclosed)}."
 
 
-def _describe_grant(facts: Facts) -> Iterator[str]:
+def _describe_grant(facts: BundleFacts) -> Iterator[str]:
     grant = f"{'emergency grant' if facts['is_emergency'] else 'grant'} {facts['grant_id']}"
     yield f"The ledger shows that {grant}, version {facts['version']}, was in force."
     yield f"The grant's purpose: {explain_term(facts['purpose'], facts['description'])}."
@@ -154,7 +155,7 @@ def _describe_grant(facts: Facts) -> Iterator[str]:
     yield f"The grant's legal basis: {legal_basis}."
 
 
-def _describe_delivery(facts: Facts) -> Iterator[str]:
+def _describe_delivery(facts: BundleFacts) -> Iterator[str]:
     provider, source = facts["provider"], _attribute_delivery(facts)
     # The smallest bucket says nothing: a lookup of one person is in it too.
     amount = f", with up to {facts['rows']} rows" if facts["rows"] > ROWS_MIN else ""
