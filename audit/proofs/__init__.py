@@ -9,6 +9,7 @@
     access_log       verifies a person's access log
     bundle           verifies an evidence bundle, the full account of one exchange
     consent          verifies a consent and its withdrawal
+    grant            verifies a grant's status, request and approved terms
     omission         verifies that a usage index omits an exchange
 
 The chain of trust starts at the genesis, and every link is in the file:

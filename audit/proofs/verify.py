@@ -27,8 +27,6 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-import msgspec
-
 from audit.attribution import DISPUTE_REMEDY
 from audit.proofs.access_log import describe_access_log
 from audit.proofs.bundle import ContentReader, verify_bundle
@@ -51,19 +49,17 @@ from audit.proofs.format import (
     parse_envelope,
     parse_proof,
 )
+from audit.proofs.grant import describe_usage, verify_grant
 from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.trust import CertifiedBlock, TrustRoot
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
-from contracts.grants import Grant
 from contracts.limits import ROWS_MIN
-from contracts.row_filters import format_row_filter
 from contracts.state import (
     index_key,
 )
 from contracts.text_formatting import format_count
 from contracts.usage_index import parse_index
-from contracts.vocabularies import explain_term
 from ledger.anchors import Anchor
 from ledger.blocks import parse_block_header
 from ledger.checkpoints import Checkpoint, certificate_from_note
@@ -72,7 +68,7 @@ from ledger.errors import NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
 from ledger.store_keys import KeyValueReader
-from ledger.timestamps import format_end, format_time
+from ledger.timestamps import format_time
 from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import matches_head
 
@@ -92,7 +88,8 @@ class VerifiedProof:
         voters: The number of nodes that were eligible to sign it.
         sentences: The statement in plain English, one line per sentence.
         facts: The statement as JSON values.
-        anchor: The highest trust anchor that confirms the checkpoint.
+        anchor: The highest trust anchor. If it is the genesis, discarded keys could have forged
+            the proof.
     """
 
     ledger_id: bytes
@@ -342,54 +339,6 @@ def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
     return _RECEIPTS_DECODER.decode(bytes(record.header.body)).lines
 
 
-def _verify_grant(statement: GrantStatement, certified: CertifiedView) -> Description:
-    grant = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
-    request = grant.request
-    reason = f" for the reason: {grant.reason}" if grant.reason else ""
-    coverage = f" Coverage by residents' access logs: {grant.coverage}." if grant.coverage else ""
-    # The structs convert to arrays, so the field names have to be added back.
-    facts: dict[str, Any] = msgspec.to_builtins(grant, builtin_types=(bytes,))
-    names = grant.__struct_fields__
-    facts = dict(zip(names, facts, strict=True))
-    facts["grant_id"] = grant.grant_id.hex()
-    facts["events"], facts["receipts"] = grant.events.count, grant.receipts.count
-    facts["request"] = dict(zip(request.__struct_fields__, facts["request"], strict=True))
-    return (
-        f"Grant {statement.grant_id} is {grant.status}.",
-        f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
-        f"{request.dataset} from {format_time(request.valid_from_ms)} "
-        f"until {format_end(request.valid_until_ms)}.",
-        f"{grant.consumer} states its reasons. "
-        f"Purpose: {explain_term(request.purpose, request.description)}. "
-        f"Legal basis: {explain_term(request.legal_basis, request.legal_reference)}.",
-        f"Access modes: {', '.join(request.modes)}. "
-        f"Row filter: {format_row_filter(request.row_filter) or 'none'}. "
-        f"Applications: {', '.join(request.applications) or 'none (stewards only)'}.{coverage}",
-        f"It was {grant.status} at height {grant.decided.height} by "
-        f"{grant.decided.department} ({grant.decided.actor}){reason}.",
-        *(
-            (
-                f"{suspension.event.department} ({suspension.event.actor}) suspended it too, "
-                f"for the reason: {suspension.reason}."
-            )
-            for suspension in grant.also_suspended
-        ),
-        *_describe_usage(grant),
-    ), facts
-
-
-def _describe_usage(grant: Grant) -> tuple[str, str]:
-    """Describe each party's counts. No contract matches acknowledgements with their receipts."""
-    request = grant.request
-    return (
-        f"{request.provider} states that {grant.consumer} had "
-        f"{format_count(grant.exchanges, 'exchange')} with {request.dataset_name} under this "
-        f"grant: at most {grant.rows} rows, at most {grant.size_bytes} bytes; "
-        f"{grant.voided} voided, and {format_count(grant.denied, 'request')} denied.",
-        f"{grant.consumer} signed {format_count(grant.acknowledged, 'acknowledgement')}.",
-    )
-
-
 def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> Description:
     grant_id = bytes.fromhex(statement.grant_id)
     grant = certified.verify_grant(grant_id, statement.state)
@@ -439,7 +388,7 @@ def _verify_receipts(statement: ReceiptsStatement, certified: CertifiedView) -> 
         f"These are all receipts that {grant.request.provider} signed under grant "
         f"{statement.grant_id}: {format_count(exchanges, 'receipt')} in "
         f"{format_count(len(record_lines), 'record')}.",
-        *_describe_usage(grant),
+        *describe_usage(grant),
         "This file does not show which receipts were acknowledged.",
         *(
             f"Record {record.record_id.hex()}: {grant.request.provider} states "
@@ -485,7 +434,7 @@ def _find_grant_line(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int
 _VERIFIERS: dict[type, Callable[[Any, CertifiedView], Description]] = {
     RecordStatement: _verify_record,
     ReceiptStatement: _verify_receipt,
-    GrantStatement: _verify_grant,
+    GrantStatement: verify_grant,
     ConsentStatement: verify_consent,
     ReceiptsStatement: _verify_receipts,
     AccessLogStatement: describe_access_log,

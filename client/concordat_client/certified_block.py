@@ -29,6 +29,7 @@ class CertifiedBlock:
         self.first_ledger_id = trust.ledger_ids[-1]
         self._ledger_ids = trust.ledger_ids
         self._header = header
+        self.time_ms: int = header["time_ms"]
         self._checkpoint = checkpoint
 
     def verify_record(self, part: Any, *, strict: bool = True) -> dict[str, Any]:

@@ -47,8 +47,11 @@ class VerifiedProof:
         voters: The number of nodes that were eligible to sign it.
         facts: The statement as JSON values. A receipt is only the provider's statement. For an
             evidence bundle, `is_request_proven` and `is_delivery_proven` say whether the consumer
-            has signed too, and `content` is "matches", "does-not-match" or "not-attached".
-        anchor: The trust anchor that confirms the checkpoint. Show its date with the result.
+            has signed too, and `content` is "matches", "does-not-match" or "not-attached". For a
+            grant, `validity` is its `status`, or "not-started" or "expired" for an approved one.
+            `request` has the approved terms, and `original_request` the consumer's if they differ.
+            A grant's proof does not show whether its dataset is withdrawn or a party retired.
+        anchor: The highest trust anchor. Show its date with the result.
     """
 
     kind: str
@@ -59,6 +62,11 @@ class VerifiedProof:
     facts: dict[str, Any]
     anchor: Anchor = field(compare=False)
 
+    @property
+    def is_confirmed(self) -> bool:
+        """False if the only anchor was the genesis, so that discarded keys could have forged it."""
+        return self.anchor.height > 0
+
 
 def check_proof(
     proof: File, trust: TrustRoot | File, trusted: Sequence[Anchor] = ()
@@ -67,8 +75,8 @@ def check_proof(
 
     Args:
         proof: The proof file, as a path or bytes.
-        trust: The genesis file, as a path or bytes, or a `TrustRoot` with a voter chain. The
-            genesis alone cannot expose a forgery by the keys of founding voters that have left.
+        trust: The genesis file, as a path or bytes, or a `TrustRoot` with a voter chain. With
+            the genesis alone, the result's `is_confirmed` is false.
         trusted: Further anchors that must confirm the proof.
 
     Raises:
@@ -172,7 +180,12 @@ def _verify_receipt(block: CertifiedBlock, statement: Any) -> Any:
 def _verify_grant(block: CertifiedBlock, statement: Any) -> Any:
     grant = block.verify_grant(statement)
     counts = {"events": grant["events"]["count"], "receipts": grant["receipts"]["count"]}
-    return dict(grant) | counts
+    validity, terms, time_ms = grant["status"], grant["request"], block.time_ms
+    if validity == "approved" and time_ms < terms["valid_from_ms"]:
+        validity = "not-started"
+    elif validity == "approved" and time_ms >= terms["valid_until_ms"]:
+        validity = "expired"
+    return dict(grant) | counts | {"validity": validity}
 
 
 def _find_grant_line(grant: Any, record: dict[str, Any]) -> tuple[bytes, Any]:

@@ -586,8 +586,12 @@ export const CHECKS = {
     const { record_id, department: provider } = record;
     return { ...receipt, grant_id: line.grant_id, record_id, provider };
   },
-  async grant(_, { statement }, { state_root: root }) {
-    return GRANT(await stateValue(root, "grant/", statement.grant_id, statement.state));
+  async grant(_, { statement }, { state_root: root, time_ms: time }) {
+    const grant = GRANT(await stateValue(root, "grant/", statement.grant_id, statement.state));
+    let validity = grant.status;
+    if (validity === "approved" && time < grant.request.valid_from_ms) validity = "not-started";
+    else if (validity === "approved" && time >= grant.request.valid_until_ms) validity = "expired";
+    return { ...grant, validity };
   },
   async consent({ ledgers }, { statement }, { state_root: root }) {
     const { blinding, grant_version, ...terms } = CONSENT_TERMS(unpack(statement.terms));
@@ -608,8 +612,9 @@ export const CHECKS = {
 };
 
 /**
- * Verifies a proof and returns its facts, with IDs in hex, and the `anchor` that confirms it, whose
- * height is 0 for the genesis. Throws InvalidProof, Unconfirmed, Newer or Unchecked.
+ * Verifies a proof and returns its facts, with IDs in hex, and its trust `anchor`. Without a voter
+ * chain, `is_confirmed` is false: discarded keys could have forged the proof.
+ * Throws InvalidProof, Unconfirmed, Newer or Unchecked.
  * For an access log, which can take many seconds, `onProgress` gets the share that is done, from 0 to 1.
  * Strings in the result are untrusted: never render them as HTML.
  */
@@ -651,6 +656,7 @@ async function verifyProof(proof, genesis, voters, onProgress) {
   const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
   return {
     anchor: await confirmCheckpoint(trust, content.certificate),
+    is_confirmed: trust.anchor.height > 0,
     fingerprint: trust.fingerprint,
     kind: content.statement.kind,
     height: content.certificate.height,

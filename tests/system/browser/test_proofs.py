@@ -1,5 +1,6 @@
 """Proof verification in the browser: on a node, from a local file and in page seals."""
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,13 @@ from support.dev_consortium import ADA, PURPOSE, DevConsortium
 from support.export_grants import APP_TOKEN, create_grant
 from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
+from support.grant_situations import (
+    CONSORTIUM,
+    PERMISSION,
+    SITUATIONS,
+    STATUS_WORDS,
+    prove_situation,
+)
 from support.mailed_files import MAILINGS
 
 from audit.proofs.build import Prover
@@ -29,7 +37,7 @@ def proofs(node: DevConsortium) -> dict[str, bytes]:
     with Client(node.url, node.token, genesis=node.genesis) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="P-1", query=ADA)
         return {
-            "may read": client.prove_grant(node.grant_id),
+            "within its validity period": client.prove_grant(node.grant_id),
             "recorded this on the ledger": client.prove_record(answer.receipt_record),
             "states that it received": client.prove_receipt(
                 answer.receipt_record, answer.exchange_id
@@ -64,7 +72,7 @@ def test_proofs_are_verified_locally_without_upload(
             expect(result).to_contain_text("of 3 voters")
             drop(page, proof.replace(b'"root": "', b'"root": "A', 1))
             expect(result).to_contain_text("This proof is invalid")
-        drop(page, MAILINGS["powershell"](proofs["may read"]))
+        drop(page, MAILINGS["powershell"](proofs["within its validity period"]))
         expect(result).to_contain_text("none: all rows")
         expect(result).to_contain_text("the applications developer-app")
         drop(page, b"a letter")
@@ -76,7 +84,7 @@ def test_proofs_are_verified_locally_without_upload(
 def test_newer_proof_is_neither_valid_nor_invalid(
     browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
-    newer = proofs["may read"].replace(b"concordat/proof/1", b"concordat/proof/2")
+    newer = proofs["within its validity period"].replace(b"concordat/proof/1", b"concordat/proof/2")
     page = open_anonymous(browser, node)
     page.goto("/verify")
     result = page.locator("#result")
@@ -132,6 +140,37 @@ def test_page_says_whether_the_consumer_signed_the_request(
         drop(page, bundle)
         for words in expected:
             expect(page.locator("#result")).to_contain_text(words)
+
+
+@pytest.mark.parametrize(("locale", "column"), [("en-GB", 1), ("zh-CN", 2)])
+def test_page_states_a_grants_request_and_claims_no_permission(
+    browser: "Browser", node: DevConsortium, locale: str, column: int
+) -> None:
+    page, genesis = open_anonymous(browser, node, locale=locale), CONSORTIUM.genesis_file.to_json()
+    page.route("**/genesis.json", lambda route: route.fulfill(body=genesis))
+    chains: list[bytes] = []
+    page.route("**/voters.json*", lambda route: route.fulfill(body=chains[-1]))
+    page.goto("/verify")
+    requested, granted, caveat = {
+        "en-GB": ("requested (.*?) of permits", "only in part: (.*?), until", "is usable"),
+        "zh-CN": ("申请.*?中的(.*?)，", "部分批准：(.*?)，", "是否可用"),
+    }[locale]
+
+    def find_fields(pattern: str, text: str) -> list[tuple[str, ...]]:
+        return [tuple(re.findall("id_number|name", each)) for each in re.findall(pattern, text)]
+
+    for situation in SITUATIONS:
+        proof, chain = prove_situation(situation)
+        chains.append(chain)
+        page.evaluate("document.getElementById('result').replaceChildren()")
+        drop(page, proof)
+        text = page.locator("#result .proven").inner_text()
+        assert STATUS_WORDS[situation.validity][column] in text, situation
+        assert find_fields(requested, text) == [situation.requested], situation
+        is_partial = situation.granted not in (None, situation.requested)
+        assert find_fields(granted, text) == [situation.granted] * is_partial, situation
+        assert (caveat in text) == (situation.validity in ("approved", "not-started")), situation
+        assert not re.search(PERMISSION, page.locator("#result").inner_text()), situation
 
 
 def test_page_shows_cli_command_without_javascript(browser: "Browser", node: DevConsortium) -> None:

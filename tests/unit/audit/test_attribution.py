@@ -31,7 +31,7 @@ SPEAKERS = {
 
 LEDGER_FACTS = (
     r"This (file|is the access log)|The ledger has|Record \w+ is in the ledger|Its kind is|"
-    r"Grant \w+ is|Access modes:|Period \d+ is|For these departments, the log|"
+    r"Grant \w+ is|Applications:|Period \d+ is|For these departments, the log|"
     r"A service call may have|Reported exchanges, .* not covered|To check whether"
 )
 """The beginnings of sentences about the ledger or the file, which need nobody's word."""

@@ -208,6 +208,33 @@ function summarizeConsent(facts) {
   ];
 }
 
+/** Like `summarize`, for a grant. Its proof cannot show a present permission (`audit.proofs.grant`). */
+function summarizeGrant({ consumer, request: terms, original_request: original, validity, version, pending }, time) {
+  const requested = original ?? terms;
+  const applies = {
+    [validity]: true,
+    usable: ["approved", "not-started"].includes(validity),
+    [version > 1 ? "amendment" : "request"]: true,
+    partial: original,
+    pending: pending?.request,
+    reasons: true,
+  };
+  return [
+    Object.keys(applies).filter((name) => applies[name]).map((name) => `grant-${name}`),
+    {
+      consumer: title(consumer),
+      provider: title(terms.provider),
+      dataset: terms.dataset,
+      time: formatTime(time),
+      from: formatTime(terms.valid_from_ms),
+      fields: list(requested.fields),
+      until: formatEnd(requested.valid_until_ms),
+      approved_fields: list(terms.fields),
+      approved_until: formatEnd(terms.valid_until_ms),
+    },
+  ];
+}
+
 /** Returns the names of the messages that describe a result, and their placeholder values. */
 function summarize({ kind, facts, time_ms: time }) {
   if (kind === "access-log") return summarizeAccessLog(facts);
@@ -221,18 +248,7 @@ function summarize({ kind, facts, time_ms: time }) {
     const rows = new Intl.NumberFormat(language).format(facts.rows);
     return [["receipt"], { provider: title(facts.provider), rows }];
   }
-  const { request, consumer, status } = facts;
-  const ended = status === "approved" && request.valid_until_ms <= time;
-  return [
-    [`grant-${ended ? "ended" : status}`, "grant-reasons"],
-    {
-      consumer: title(consumer),
-      provider: title(request.provider),
-      dataset: request.dataset,
-      fields: list(request.fields),
-      until: formatEnd(request.valid_until_ms),
-    },
-  ];
+  return summarizeGrant(facts, time);
 }
 
 const describeAnchor = ({ height, time_ms: time }) =>
