@@ -87,10 +87,10 @@ def test_verifier_commands_run_without_the_node_the_web_stack_and_duckdb(tmp_pat
     script = f"import sys; sys.modules |= dict.fromkeys({forbidden!r}); "
     script += "from cli.main import main; main()"
     unpack_golden("current", tmp_path)
-    for arguments in (
-        ("verify", "every-kind/data", "--genesis", "every-kind/genesis.json"),
-        ("check", "proofs/bundle.json", "--genesis", "proofs/genesis.json"),
+    for exit_code, *arguments in (
+        (0, "verify", "every-kind/data", "--genesis", "every-kind/genesis.json"),
+        (4, "check", "proofs/bundle.json", "--genesis", "proofs/genesis.json"),  # no trust anchor
     ):
         command = [sys.executable, "-c", script, "audit", *arguments]
         result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
+        assert result.returncode == exit_code, result.stdout + result.stderr

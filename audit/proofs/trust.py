@@ -172,6 +172,11 @@ class TrustRoot:
                 self._is_ledger_prefix(checkpoint, anchor)
                 or anchor.is_followed_by(checkpoint, self._voter_history)
                 or anchor.is_followed_by(extension, self._voter_history)
+                or (  # the ledger may end before this anchor, but with the same voters
+                    (end := self.anchor.checkpoint) is not None
+                    and anchor.is_followed_by(end, self._voter_history)
+                    and self._is_ledger_prefix(checkpoint, self.anchor)
+                )
             ):
                 raise UnconfirmedProof(anchor, checkpoint.tree_size)
         return self.anchors[0]

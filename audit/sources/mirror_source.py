@@ -15,6 +15,9 @@ from audit.verify.verifier import SourceUnreadable
 from ledger.checkpoints import Checkpoint
 from ledger.errors import check_version
 
+DEFAULT_MIRROR = "audit-mirror"
+MIRROR_VARIABLE = "CONCORDAT_MIRROR"
+
 STATUS_FILE = "mirror.json"
 
 VERSION = 1

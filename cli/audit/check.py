@@ -1,7 +1,8 @@
 """`concordat audit check`: verify a stand-alone proof file, evidence bundle or evidence file."""
 
-from collections.abc import Sequence
-from contextlib import nullcontext
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -9,15 +10,21 @@ from typing import Any, NoReturn
 import click
 
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
-from audit.proofs.build import Prover
+from audit.proofs.build import Prover, Unprovable
 from audit.proofs.bundle import ContentReader
 from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_envelope
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
+from audit.sources.mirror_source import (
+    DEFAULT_MIRROR,
+    MIRROR_VARIABLE,
+    STATUS_FILE,
+    open_mirror_source,
+)
 from audit.sources.replayed_source import with_derived_keys
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
-from audit.verify.verifier import LedgerSource
+from audit.verify.verifier import LedgerSource, SourceUnreadable
 from cli.audit.bundle_content import extract_content, read_content, verify_body
 from cli.client import load_credentials, target_options
 from cli.output import (
@@ -44,6 +51,19 @@ from ledger.signatures import self_test
 from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import FIRST_LINE
+
+VerifiedFile = VerifiedProof | VerifiedEvidence
+
+_EXIT_CODES = {
+    "confirmed": ExitCode.VALID,
+    "unconfirmed": ExitCode.UNCONFIRMED,
+    "content-mismatch": ExitCode.FINDING,
+}
+
+_NO_ANCHOR = "Without a trust anchor, keys that were discarded could have forged this."
+_NO_ANCHOR_REMEDY = (
+    "Download /verify/voters.json from a department that you trust, and pass it with --voters."
+)
 
 
 @click.command()
@@ -99,9 +119,10 @@ def check(
     Equivocation evidence identifies the departments that signed two conflicting statements.
 
     The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
-    hand: --voters or --ledger, and the one that `login` or an audit saved. Without any, the
-    anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
-    invalid or its content does not match. An access log that may lack a lookup is unconfirmed.
+    hand: --voters or --ledger, and the one that `login` or an audit saved. Your mirror is used if
+    those are not enough. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed or there is no
+    anchor, and 1 if it is invalid or its content does not match. An access log that may lack a
+    lookup is unconfirmed.
     Exits with 5 if only a newer version of Concordat can tell. Until then, do not rely on FILE.
 
     \b
@@ -119,14 +140,17 @@ def check(
     store = TrustedCheckpointStore()
     trusted = store.list_anchors(genesis.ledger_id)
     content = None if content_path is None else partial(read_content, content_path)
-    source = nullcontext() if target is None else open_ledger(target, token, genesis=genesis)
+
+    def check_with(ledger: LedgerSource | None) -> VerifiedFile:
+        chain = _find_voter_chain(data, genesis, ledger, store) if voters is None else voters
+        return check_file(data, genesis, chain, trusted=trusted, ledger=ledger, content=content)
+
     try:
-        with source as ledger:
-            if voters is None:
-                voters = _find_voter_chain(data, genesis, ledger, store)
-            verified = check_file(
-                data, genesis, voters, trusted=trusted, ledger=ledger, content=content
-            )
+        if target is None:
+            verified = _check_with_own_anchors(check_with, has_saved_anchor=bool(trusted))
+        else:
+            with open_ledger(target, token, genesis=genesis) as ledger:
+                verified = check_with(ledger)
         is_bundle = isinstance(verified, VerifiedProof) and verified.kind == "bundle"
         if not is_bundle and (content_path or body_path or extract_path):
             raise click.UsageError("--content, --body and --extract apply only to a bundle")
@@ -136,7 +160,7 @@ def check(
         _reject(file, error, output)
     if isinstance(verified, VerifiedEvidence):
         output.result(_as_json(file, verified), partial(print_evidence, verified))
-        raise SystemExit(ExitCode.VALID if verified.accused else ExitCode.UNCONFIRMED)
+        raise SystemExit(_EXIT_CODES[_get_verdict(verified)])
     status = verified.facts.get("content")
     if status == "no-opening" or (extract_path and status == "not-attached"):
         raise CommandError(
@@ -146,10 +170,48 @@ def check(
     if extract_path and status == "matches":
         write_new_file(extract_path, extract_content(data))
     output.result(_as_json(file, verified), partial(_print_proof, file, verified))
-    if status == "does-not-match":
-        raise SystemExit(ExitCode.FINDING)
-    if verified.kind == "access-log" and not verified.facts["has_all_lookups"]:
-        raise SystemExit(ExitCode.UNCONFIRMED)
+    raise SystemExit(_EXIT_CODES[_get_verdict(verified)])
+
+
+def _check_with_own_anchors(
+    check_with: Callable[[LedgerSource | None], VerifiedFile], *, has_saved_anchor: bool
+) -> VerifiedFile:
+    """Check a file without a ledger, which is fast, and with the user's mirror if that fails."""
+    # The working directory may have come from the proof's sender. A sync saves an anchor, which
+    # exposes a forged mirror, so without an anchor the default mirror is not the user's own.
+    path = os.environ.get(MIRROR_VARIABLE) or (DEFAULT_MIRROR if has_saved_anchor else None)
+
+    def check_with_mirror() -> VerifiedFile | None:
+        if path is not None and Path(path, STATUS_FILE).is_file():
+            # A mirror that is stale, damaged or of another ledger says nothing about the file.
+            with (
+                suppress(InvalidProof, UnconfirmedProof, SourceUnreadable, Unprovable, OSError),
+                open_mirror_source(Path(path)) as mirror,
+            ):
+                return check_with(mirror)
+        return None
+
+    try:
+        verified = check_with(None)
+    except (InvalidProof, UnconfirmedProof):
+        if (confirmed := check_with_mirror()) is None:
+            raise
+        return confirmed
+    return verified if _has_anchor(verified) else check_with_mirror() or verified
+
+
+def _has_anchor(verified: VerifiedFile) -> bool:
+    return verified.anchor is not None and verified.anchor.checkpoint is not None
+
+
+def _get_verdict(verified: VerifiedFile) -> str:
+    if isinstance(verified, VerifiedEvidence):
+        is_complete = bool(verified.accused)
+    elif verified.facts.get("content") == "does-not-match":
+        return "content-mismatch"
+    else:
+        is_complete = verified.kind != "access-log" or verified.facts["has_all_lookups"]
+    return "confirmed" if is_complete and _has_anchor(verified) else "unconfirmed"
 
 
 def _reject(file: Path, error: LedgerError, output: Output) -> NoReturn:
@@ -189,7 +251,7 @@ def check_file(
     trusted: Sequence[Anchor] = (),
     ledger: KeyValueReader | None = None,
     content: ContentReader | None = None,
-) -> VerifiedProof | VerifiedEvidence:
+) -> VerifiedFile:
     """Verify a proof or evidence file and return what it proves. Arguments as in `check_proof`.
 
     Raises:
@@ -229,7 +291,7 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
     """Print the departments that an evidence file accuses."""
     print_labelled("ledger      ", evidence.ledger_id.hex())
     print_labelled("fingerprint ", f"{evidence.fingerprint}  (compare it by telephone)")
-    _print_anchor(evidence.anchor)
+    _print_anchor(evidence)
     console.print(f"\naccused: {', '.join(evidence.departments) or 'nobody'}", markup=False)
     if evidence.vouched_departments:
         line = f"accused (vouched for by founders): {', '.join(evidence.vouched_departments)}"
@@ -248,20 +310,17 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
         )
 
 
-def _print_anchor(anchor: Anchor | None) -> None:
+def _print_anchor(verified: VerifiedFile) -> None:
+    anchor = verified.anchor
     print_labelled("anchor      ", "genesis" if anchor is None else describe_anchor(anchor))
-    if anchor is None or anchor.checkpoint is None:
-        print_labelled(
-            "            ",
-            "Keys that were discarded since then could have forged this. To rule that out, "
-            "pass a department's public /verify/voters.json with --voters.",
-        )
+    if not _has_anchor(verified):
+        print_labelled("            ", f"The file is unconfirmed. {_NO_ANCHOR} {_NO_ANCHOR_REMEDY}")
 
 
 def evidence_as_json(evidence: VerifiedEvidence) -> dict[str, Any]:
     """Return what evidence establishes, with its verdict, as JSON values."""
     return evidence.facts() | {
-        "verdict": "confirmed" if evidence.accused else "unconfirmed",
+        "verdict": _get_verdict(evidence),
         "anchor": _anchor_as_json(evidence.anchor),
         "unconfirmed_nodes": sorted({entry.node_id.hex() for entry in evidence.unconfirmed}),
     }
@@ -283,10 +342,10 @@ def _print_proof(file: Path, proof: VerifiedProof) -> None:
     }
     for label, text in header.items():
         print_labelled(f"{label:12}", text)
-    _print_anchor(proof.anchor)
+    _print_anchor(proof)
     lines = (
         "",
-        f"{file} proves:",
+        f"{file} proves:" if _has_anchor(proof) else f"{file} is unconfirmed. It claims:",
         *(f"  {sentence}" for sentence in proof.sentences),
         *_rounding_notes(proof),
     )
@@ -305,25 +364,22 @@ def _rounding_notes(proof: VerifiedProof) -> list[str]:
     return [f"Rows, bytes and data subjects are upper bounds. {ROUNDING_NOTE}"]
 
 
-def _as_json(file: Path, verified: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:
+def _as_json(file: Path, verified: VerifiedFile) -> dict[str, Any]:
+    verdict = _get_verdict(verified)
     common = {
         "file": str(file),
-        "proved": True,
+        "proved": verdict == "confirmed",
+        "verdict": verdict,
         "ledger_id": verified.ledger_id.hex(),
         "fingerprint": verified.fingerprint,
     }
+    if not _has_anchor(verified):
+        common |= {"why": _NO_ANCHOR, "remedy": _NO_ANCHOR_REMEDY}
     if isinstance(verified, VerifiedEvidence):
-        return {
-            **common,
-            "kind": "evidence",
-            "proved": bool(verified.accused),
-            **evidence_as_json(verified),
-        }
-    checkpoint, is_mismatch = verified.checkpoint, verified.facts.get("content") == "does-not-match"
+        return {**common, "kind": "evidence", **evidence_as_json(verified)}
+    checkpoint = verified.checkpoint
     return {
         **common,
-        "proved": not is_mismatch,
-        "verdict": "content-mismatch" if is_mismatch else "confirmed",
         "anchor": _anchor_as_json(verified.anchor),
         "height": checkpoint.height,
         "tree_size": checkpoint.tree_size,

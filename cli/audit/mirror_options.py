@@ -9,6 +9,7 @@ import click
 
 from audit.mirror import Mirror, MirrorStatus
 from audit.mirror.reader import confirm_mirror
+from audit.sources.mirror_source import DEFAULT_MIRROR, MIRROR_VARIABLE
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.output import progress_bar
 from ledger.timestamps import format_time
@@ -17,8 +18,8 @@ mirror_option = click.option(
     "--mirror",
     "mirror_path",
     type=click.Path(path_type=Path, file_okay=False),
-    default="audit-mirror",
-    envvar="CONCORDAT_MIRROR",
+    default=DEFAULT_MIRROR,
+    envvar=MIRROR_VARIABLE,
     show_default=True,
     show_envvar=True,
     help="Directory of the mirror that `concordat audit sync` maintains.",

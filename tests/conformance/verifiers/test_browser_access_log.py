@@ -29,6 +29,7 @@ from support.reference_vrf import (
 )
 from support.requirements import needs_tool
 
+from audit.proofs.build import Prover
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import check_proof
 from cli.main import main
@@ -392,9 +393,12 @@ def test_check_command_reports_a_missing_period_in_its_exit_code(tmp_path: Path)
     register.publish_index()
     genesis, proof = tmp_path / "genesis.json", tmp_path / "log.json"
     genesis.write_bytes(register.branch.genesis.to_json())
+    (voters := tmp_path / "voters.json").write_bytes(
+        Prover(register.branch.genesis, register.branch).voters()
+    )
     for log, exit_code in ((register.build_log("ADA"), 0), (None, 4)):
         proof.write_bytes(register.prove(log))
-        command = ["audit", "check", str(proof), "--genesis", str(genesis)]
+        command = ["audit", "check", str(proof), "--genesis", str(genesis), f"--voters={voters}"]
         assert CliRunner().invoke(main, command).exit_code == exit_code
 
 

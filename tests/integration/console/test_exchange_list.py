@@ -142,7 +142,9 @@ def test_grant_page_lists_exchanges_with_valid_proofs(
                 assert row.xpath(".//button/@data-proof") == [url]
                 (tmp_path / "proof.json").write_bytes((await visit(url)).content)
                 genesis = next(tmp_path.rglob("genesis.json"))
-                arguments = [str(tmp_path / "proof.json"), "--genesis", str(genesis)]
+                voters = tmp_path / "voters.json"
+                voters.write_bytes((await visit("/verify/voters.json")).content)
+                arguments = [f"{tmp_path}/proof.json", f"--genesis={genesis}", f"--voters={voters}"]
                 result = CliRunner().invoke(main, ["audit", "check", *arguments])
                 assert result.exit_code == 0, result.output
                 assert proven in result.output

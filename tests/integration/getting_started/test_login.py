@@ -122,7 +122,7 @@ def test_proof_is_checked_against_the_saved_anchor_after_a_new_login(node: Depar
     log_in(node, "auditor", "--genesis", node.folder / "genesis.json")
     run("audit", "prove", "voters", "-o", "voters.json")
     run("audit", "prove", "record", record["record_id"], "-o", "proof.json")
-    assert "anchor      genesis" in run("audit", "check", "proof.json").stdout
+    assert "anchor      genesis" in run("audit", "check", "proof.json", status=4).stdout
     log_in(node, "auditor", "--voters", "proof.json", status=3)
     log_in(node, "auditor", "--voters", "voters.json")
     run("login", get_url(node), typed=node.tokens["auditor"])

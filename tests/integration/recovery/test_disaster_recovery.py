@@ -180,8 +180,9 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
     old_record = tmp_path / "record.json"
     download_proof(housing, f"/v1/records/{grant_id}/proof", old_record)
     check = build_command("concordat", "audit", "check", f"--genesis={complete}")
+    download_proof(housing, "/v1/ledger/voters", voters := tmp_path / "successor-voters.json")
     for file in (new_proof, old_record):
-        output_of(*check, str(file))
+        output_of(*check, str(file), f"--voters={voters}")
     # The old ledger's voters are no longer trusted, so its proofs need the successor's leaves.
     ledger = (f"--ledger={housing.url}", f"--token={housing.tokens['auditor']}")
     output_of(*check, str(old_proof), *ledger)

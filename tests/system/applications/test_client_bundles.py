@@ -24,6 +24,13 @@ def audit(node: DevConsortium, *words: object) -> str:
     return done.output
 
 
+def check(node: DevConsortium, path: Path, *options: object) -> str:
+    voters = path.with_name("voters.json")
+    with Client(node.url, node.token) as client:
+        voters.write_bytes(client.get_voter_chain())
+    return audit(node, "check", path, "--voters", voters, *options)
+
+
 def test_client_saves_bundles_with_embedded_or_separate_content(
     node: DevConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -37,7 +44,7 @@ def test_client_saves_bundles_with_embedded_or_separate_content(
             monkeypatch.setattr(bundles, "EMBEDDED_BYTES_MAX", limit)
             separate = client.save_bundle(result, path)
             assert (separate is None) == (limit > 1)
-            said = audit(node, "check", path, *(("--content", separate) if separate else ()))
+            said = check(node, path, *(("--content", separate) if separate else ()))
             assert '"B-1"' in said and "content matches" in said and "desk acknowledged" in said
 
 
@@ -49,7 +56,7 @@ def test_disclosure_of_a_bundle_to_an_auditor_is_logged(
     path, reason = tmp_path / "bundle.json", "requested by the court"
     openings = ("--openings-from", node.url, "--token", AUDITOR_TOKEN, "--reason", reason)
     audit(node, "prove", "bundle", result.exchange_id, node.url, "-o", path, *openings)
-    assert '"B-2"' in audit(node, "check", path)
+    assert '"B-2"' in check(node, path)
     with open_ledger(node.url, AUDITOR_TOKEN) as source:
         assert any(reason.encode() in leaf for leaf in iter_all_leaves(source))
 

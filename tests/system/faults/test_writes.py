@@ -109,10 +109,13 @@ def test_proof_of_filing_is_tied_to_the_request(
     node, file = ("--url", other.url, "--token", other.tokens["app"]), str(tmp_path / "filing.json")
     assert "completed" in run_cli("write", "status", key, *node).stdout
     assert run_cli("write", "prove", key, "-o", file, *node).returncode == 0
-    body = tmp_path / "body.json"
+    body, voters = tmp_path / "body.json", tmp_path / "voters.json"
+    with Client(other.url, other.tokens["app"]) as client:
+        voters.write_bytes(client.get_voter_chain())
+    trust = (f"--genesis={cluster.genesis}", f"--voters={voters}")
     for content, exit_code in ((BODY, 0), (b"{}", 1)):
         body.write_bytes(content)
-        done = run_cli("audit", "check", file, f"--genesis={cluster.genesis}", f"--body={body}")
+        done = run_cli("audit", "check", file, *trust, f"--body={body}")
         assert (done.returncode, "another body" in done.stderr) == (exit_code, bool(exit_code))
 
 

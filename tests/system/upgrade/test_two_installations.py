@@ -102,7 +102,8 @@ class Upgrade:
             path.write_bytes(self.download(f"/v1/exchanges/{lookup['exchange_id']}/bundle", name))
             assert json.loads(path.read_bytes())["statement"]["request_signature"]
             check = ("audit", "check", path, "--genesis", self.consortium.genesis)
-            node.version.check_output("concordat", *check)
+            self.path("served-voters").write_bytes(self.download("/verify/voters.json", name))
+            node.version.check_output("concordat", *check, "--voters", self.path("served-voters"))
 
     def assert_verdict(self, version: Installation, proof: Path, expected: str) -> None:
         verdicts = collect_verdicts(version, proof, self.consortium.genesis)

@@ -48,11 +48,14 @@ def collect_verdicts(version: Installation, proof: Path, genesis: Path) -> dict[
     assert "Traceback" not in audit.stderr, audit.stderr
     if audit.returncode == 5:
         assert json.loads(audit.stdout)["verdict"] == "newer"
+    # Without a trust anchor, a valid proof is unconfirmed. Version 0.5.0 calls it confirmed.
+    is_valid = audit.returncode == 4 and "facts" in json.loads(audit.stdout)
+    exit_code = 0 if is_valid else audit.returncode
     client = version.check_output("python", "-c", CHECK_WITH_CLIENT, proof, genesis)
     node = ("node", "--no-warnings", "--input-type=module", "--eval", CHECK_WITH_BROWSER)
     browser = subprocess.check_output([*node, version.browser_verifier, proof, genesis], text=True)
     return {
-        "command": VERDICTS_BY_EXIT_CODE.get(audit.returncode, audit.stdout + audit.stderr),
+        "command": VERDICTS_BY_EXIT_CODE.get(exit_code, audit.stdout + audit.stderr),
         "client": client.strip(),
         "browser": browser.strip(),
     }

@@ -435,7 +435,7 @@ def test_prove_and_check_commands_round_trip(ledger: Ledger, tmp_path: Path) -> 
     made = ["audit", "prove", "grant", ledger.revoked.hex(), str(ledger.folder), *trusted]
     done = run(main, [*made, "-o", str(proof)])
     assert done.exit_code == 0, done.output
-    done = run(main, ["audit", "check", str(proof), *trusted])
+    done = run(main, ["audit", "check", str(proof), *trusted, f"--ledger={ledger.folder}"])
     assert done.exit_code == 0, done.output
     assert ledger.genesis.ledger_id.hex() in done.output
     assert f"Grant {ledger.revoked.hex()} is revoked" in " ".join(done.output.split())

@@ -131,7 +131,7 @@ def test_commands_tell_a_stranger_who_got_what_why_and_when(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def audit(*words: str) -> Result:
-        trusted = ("--genesis", "genesis.json") if words[0] == "check" else ()
+        trusted = ("--genesis", "genesis.json", "--ledger", "mirror") if words[0] == "check" else ()
         return CliRunner().invoke(main, ["audit", *words, *trusted])
 
     monkeypatch.chdir(tmp_path)

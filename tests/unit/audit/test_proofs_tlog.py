@@ -100,5 +100,5 @@ def test_commands_build_and_check_tlog_proof(
     run = CliRunner().invoke
     done = run(main, [*prove, "-o", str(proof)])
     assert done.exit_code == 0, done.output
-    done = run(main, ["audit", "check", str(proof), *trusted])
+    done = run(main, ["audit", "check", str(proof), *trusted, f"--ledger={data}"])
     assert done.exit_code == 0 and record_id.hex() in done.output, done.output

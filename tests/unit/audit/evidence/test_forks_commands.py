@@ -107,6 +107,8 @@ def test_blame_writes_evidence_that_check_accepts(folder: Path, tmp_path: Path) 
     evidence = tmp_path / "evidence.json"
     done = run(folder, "compare", "one", "other", "--evidence", str(evidence), genesis=True)
     assert done.exit_code == 1 and "accused: health, transport" in done.output, done.output
+    assert run(folder, "check", str(evidence), genesis=True).exit_code == 4, "no trust anchor"
+    assert run(folder, "verify", "trunk", genesis=True).exit_code == 0
     done = run(folder, "check", str(evidence), genesis=True)
     assert done.exit_code == 0 and "accused: health, transport" in done.output, done.output
     done = run(folder, "check", str(evidence), "--format=json", genesis=True)
@@ -143,7 +145,7 @@ def test_successor_ledger_does_not_clear_equivocation_in_predecessor(
     assert done.exit_code == 1, done.output
     for evidence, names in ((first, "health, transport"), (second, "tourism")):
         done = run(folder, "check", str(evidence), **options)
-        assert done.exit_code == 0 and f"accused: {names}\n" in done.output, done.output
+        assert done.exit_code == 4 and f"accused: {names}\n" in done.output, "no trust anchor"
 
 
 def test_blame_accuses_nobody_without_equivocation(folder: Path) -> None:
