@@ -22,7 +22,7 @@ from support.write_load import wait_for
 
 pytestmark = pytest.mark.slow
 
-WARNING = "Keys that were discarded since then could have forged this."
+WARNING = "proof.json is unconfirmed"
 
 
 @contextmanager
@@ -74,7 +74,8 @@ def test_readme_shows_the_whole_proof(tmp_path: Path) -> None:
     checked = offline.run(f"{check} 2>&1")
     assert_shows_all(proof, checked)
     assert WARNING not in checked
-    assert WARNING in offline.run(check.partition(" --voters")[0])
+    without_anchor = offline.run(check.partition(" --voters")[0] + "; echo exit code $?")
+    assert WARNING in without_anchor and "exit code 4" in without_anchor
     evidence = checked + (tmp_path / "proof.json").read_text()
     assert "SYN-0001" not in evidence and "Ada Example" not in evidence
 
