@@ -15,9 +15,11 @@ from typing import Any
 
 import structlog
 
+from common.typed_numbers import mask_numbers
 from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.calendars import DAY_MS
 from contracts.consortium import department_of_key, get_node
+from contracts.resident_number import get_patterns
 from ledger.codec import text_error
 from ledger.records import ACTOR_LENGTH_MAX
 from node.config import SECTIONS, TABLES
@@ -111,12 +113,12 @@ class AuditLog:
         ][:ABOUT_MAX]
         if not changed:
             return
-        changes = tuple(
-            f"{_describe_change(name in self._logged_digests, name in current)} {name}"[
-                :ABOUT_LENGTH_MAX
-            ]
+        texts = (
+            f"{_describe_change(name in self._logged_digests, name in current)} {name}"
             for name in changed
         )
+        patterns = get_patterns(node.view())
+        changes = tuple(mask_numbers(patterns, text)[:ABOUT_LENGTH_MAX] for text in texts)
         draft = UnsignedRecord(
             "node.admin-event", AdminEvent("node-changed", changes, ""), "operator"
         )

@@ -36,15 +36,14 @@ MASKED_KINDS = frozenset(
         "grant.suspend",
         "grant.withdraw",
         "key.revoke",
-        "node.admin-event",
         "policy.withdraw",
     }
 )
-"""The records that end access, start an emergency, or log what has already happened."""
+"""The records that end access, or concern an emergency."""
 
 MASKED_WARNING = "what looks like a resident number is masked, since all members can read the text"
 
-_PROSE = frozenset({"about", "description", "findings", "legal_reference", "reason", "situation"})
+_PROSE = frozenset({"description", "findings", "legal_reference", "reason", "situation"})
 """The fields in which masking changes nothing that a program acts on."""
 
 REFERENCES = frozenset(

@@ -38,7 +38,7 @@ NOT_TYPED = {
 """The strings that are not checked. Add one only if nobody can type prose into it."""
 
 UNMASKED = {
-    *("AdminEvent.act", "DatasetWithdraw.name", "GrantRequest.applications"),
+    *("DatasetWithdraw.name", "GrantRequest.applications"),
     *("GrantRequest.fields", "Hours.utc_offset", "RowCondition.values"),
 }
 """The names and conditions in urgent records. Masking would change their meaning."""
