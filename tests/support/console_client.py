@@ -10,9 +10,11 @@ from html import unescape
 from typing import TypeAlias
 
 import httpx2
+import pytest
 
 from node.admin.server.app import make_app
 from node.roles import Role
+from node.system.trusted_time import GuardedClock
 from node.web.handlers.context import DepartmentContext
 
 ConsoleClient: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
@@ -20,6 +22,12 @@ ConsoleClient: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 
 It confirms a form that asks for confirmation, unless it is called with `stop_at_confirmation=True`.
 """
+
+
+def skip_minutes(monkeypatch: pytest.MonkeyPatch, minutes: int) -> None:
+    """Advance the clocks of the nodes in this process, by which their sessions age."""
+    now_ms = GuardedClock.now_ms
+    monkeypatch.setattr(GuardedClock, "now_ms", lambda clock: now_ms(clock) + minutes * 60_000)
 
 
 def is_confirmation(page: httpx2.Response) -> bool:

@@ -49,6 +49,7 @@ from node.web.console.post_redirect import RenderedPage, RenderedPageStore
 from node.web.console.pseudonyms import Pseudonyms
 from node.web.console.quorum_svg import draw_seal
 from node.web.console.sessions import SESSION_COOKIE, Session, Sessions
+from node.web.console.single_sign_on import SingleSignOn
 from node.web.console.static_files import STATIC_FILES
 from node.web.console.subject_sessions import HOME as MY_DATA_HOME
 from node.web.console.subject_sessions import SubjectSessions
@@ -117,16 +118,17 @@ class Console:
         self._open_grants = GrantCache()
         self._rendered_pages = RenderedPageStore()
         self._anonymous_threads = CapacityLimiter(ANONYMOUS_THREADS_MAX)
-        provider = None
+        sso = None
         if config.console.issuer:
-            provider = ConsoleOpenIdClient(
+            client = ConsoleOpenIdClient(
                 config,
                 self._pseudonyms,
                 sessions.signer,
                 department.shared.outgoing,
                 department.shared.issuer_keys,
             )
-        self.authenticator = login.Authenticator(sessions, provider)
+            sso = SingleSignOn(client, sessions)
+        self.authenticator = login.Authenticator(sessions, sso)
         self.subject_sessions = SubjectSessions(sessions.signer)
         self._translators = {tag: Translator(tag, config.console.zone) for tag in LANGUAGES}
         names = sorted(name for name in STATIC_FILES if Path(name).suffix in MEDIA_TYPES)
@@ -177,7 +179,7 @@ class Console:
         await response(scope, receive, send)
 
     def get_session(self, cookies: str) -> Session | None:
-        """Return the session in a Cookie header (RFC 6265 §4.2.1), or None.
+        """Return the session in a Cookie header (RFC 6265 §4.2.1), even if it has lapsed, or None.
 
         This runs before admission control, so it parses no other cookie: a client may send
         thousands.
@@ -206,6 +208,12 @@ class Console:
 
     async def _serve_page(self, page: WebPage, request: Request) -> Response:
         ctx = self._build_context(request)
+        if ctx.lapsed_session is not None and page.roles != PUBLIC:
+            try:
+                if session := await self.authenticator.resume(ctx.lapsed_session):
+                    _attach_session(ctx, session)
+            except Problem:
+                ctx.is_provider_down = True
         if ctx.session is not None and request.method == "GET":
             key = ctx.query.get(post_redirect.QUERY_PARAMETER, "")
             stored = self._rendered_pages.find(key, ctx.session.content.session_id)
@@ -252,7 +260,7 @@ class Console:
             if "multipart" not in content_type:
                 body = await ctx.request.body() if content_type.startswith(FORM_MEDIA_TYPE) else b""
                 ctx.form = await self.run_in_thread(ctx, _parse_form, body)
-            elif page.accepts_files and ctx.session is not None:
+            elif page.accepts_files and (ctx.session or ctx.lapsed_session):
                 header, body = ctx.request.headers["content-type"], await ctx.request.body()
                 ctx.form = await self.run_in_thread(ctx, _parse_multipart_form, header, body)
             else:
@@ -360,7 +368,7 @@ class Console:
             "is_redisplayed": bool(ctx.form) and not (ctx.submitted or ctx.is_revising),
             "csrf_field": csrf.hidden_field(ctx.csrf_token),
             "find_next_step": partial(find_next_step, ctx, view),
-            "has_oidc": self.authenticator.provider is not None,
+            "has_oidc": self.authenticator.sso is not None,
             "menu": navigation.build_menu(PAGES, ctx.token.role) if ctx.session else [],
             "current_path": navigation.find_current_tab(ctx.request.url.path),
             "now_ms": local_node.clock.now_ms(),
@@ -527,8 +535,11 @@ def _parse_multipart_form(content_type: str, raw: bytes) -> FormData:
 
 
 def _attach_session(ctx: PageContext, session: Session) -> None:
-    """Attach a session and its department to the context."""
-    ctx.session = session
+    """Attach a session and, unless it has lapsed, its department to the context."""
+    if session.has_lapsed:
+        ctx.lapsed_session = session
+        return
+    ctx.session, ctx.lapsed_session = session, None
     ctx.department = session.department
     if session.department.is_hosted:
         ctx.pseudonyms = None

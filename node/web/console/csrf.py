@@ -2,7 +2,8 @@
 
 A form submission must pass two checks (OWASP CSRF Prevention Cheat Sheet): the browser's
 `Sec-Fetch-Site` or `Origin` header shows that it comes from this site, and it carries the CSRF
-token of the current session. The sign-in form has no session yet, so only the first applies to it.
+token of the current session. Only the first applies to signing in, which has no session yet, and to
+signing out, which must also work in a tab of an earlier session.
 """
 
 import hmac

@@ -1,8 +1,10 @@
 """Sign-in and sign-out for the console.
 
-The sign-in form is served at the URL of the requested page. If a session expires while the user
-fills in a form, the sign-in form carries the input along in hidden fields.
+The sign-in form is served at the URL of the requested page. If a session expires or lapses while
+the user fills in a form, the sign-in form carries the input along in hidden fields.
 """
+
+from urllib.parse import urlencode
 
 from starlette.datastructures import FormData
 from starlette.requests import Request
@@ -10,9 +12,9 @@ from starlette.requests import Request
 from node.errors import LocalizedText
 from node.web.console import csrf
 from node.web.console.login_throttle import LoginThrottle
-from node.web.console.oidc import ConsoleOpenIdClient
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
 from node.web.console.sessions import SESSION_COOKIE, Session, Sessions
+from node.web.console.single_sign_on import SingleSignOn
 from node.web.handlers.client_address import client_address
 from node.web.handlers.problems import Problem
 
@@ -23,10 +25,10 @@ RESERVED_FIELDS = (csrf.FIELD, "secret")
 class Authenticator:
     """The components that authenticate console users."""
 
-    def __init__(self, sessions: Sessions, provider: ConsoleOpenIdClient | None) -> None:
-        """Combine the components. `provider` is None if only token sign-in is configured."""
+    def __init__(self, sessions: Sessions, sso: SingleSignOn | None) -> None:
+        """Combine the components. `sso` is None if only token sign-in is configured."""
         self.sessions = sessions
-        self.provider = provider
+        self.sso = sso
         self.throttle = LoginThrottle()
 
     async def sign_in_with_token(self, ctx: PageContext) -> Session | None:
@@ -38,6 +40,13 @@ class Authenticator:
         else:
             self.throttle.record_success(address)
         return session
+
+    async def resume(self, lapsed: Session) -> Session | None:
+        """Return a lapsed session if the identity provider confirms it. Raises Problem."""
+        assert self.sso is not None, "only single sign-on sessions lapse"
+        await self.sso.refresh(lapsed)
+        session = self.sessions.find(self.sessions.cookie(lapsed))  # it may have ended meanwhile
+        return None if session is None or session.has_lapsed else session
 
 
 def strip_reserved_fields(form: FormData) -> FormData:
@@ -52,10 +61,16 @@ def render_sign_in(ctx: PageContext, *, invalid_token: bool = False) -> PageResp
     if request.method == "GET" and request.headers.get("sec-fetch-site") == "cross-site":
         # The browser withheld the SameSite=Strict cookie. It sends it after a same-site redirect.
         return ctx.render("redirect.html", url=str(request.url.path), query=request.url.query)
+    next_url = request.url.path + (f"?{request.url.query}" if request.url.query else "")
     hidden_fields = [
         (name, str(value)) for name, value in strip_reserved_fields(ctx.form).multi_items()
     ]
-    next_url = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+    if (lapsed := ctx.lapsed_session) is not None:
+        is_navigation = request.headers.get("sec-fetch-mode", "navigate") == "navigate"
+        if request.method == "GET" and is_navigation and _require_sso(ctx).claim_redirect(lapsed):
+            return redirect_page(f"/console/sign-in/department?{urlencode({'to': next_url})}")
+        if csrf.has_valid_token(ctx.form, lapsed.csrf_token):  # valid again if the session resumes
+            hidden_fields.append((csrf.FIELD, lapsed.csrf_token))
     return ctx.render(
         "sign_in.html",
         status=401,
@@ -99,20 +114,22 @@ def _signed_in(ctx: PageContext) -> PageResponse:
 
 
 async def _sign_out(ctx: PageContext) -> PageResponse:
-    """End the session, and also the identity provider's session if it supports that."""
+    """End the session, and also the identity provider's session if it supports that.
+
+    This needs no CSRF token, because an older tab has that of an earlier session. The provider's
+    session is ended even if the console's has expired, because it would sign the next user in.
+    """
     authenticator: Authenticator = ctx.request.app.authenticator
     if not ctx.submitted:
         return ctx.redirect("/console")
-    session = ctx.session
-    assert session is not None, "this page requires a session"
-    authenticator.sessions.revoke(session)
+    session = ctx.session or ctx.lapsed_session
+    if session is not None:
+        authenticator.sessions.revoke(session)
     ctx.session = None
     delete_cookie = session_cookie_header(ctx, "", secure=is_secure(ctx.request), max_age_s=0)
-    provider = authenticator.provider
-    if provider is None or session.content.digest:
+    if authenticator.sso is None or (session is not None and session.content.digest):
         return PageResponse(location="/console", status=303, headers=(delete_cookie,))
-    id_token = provider.id_tokens.pop(session.content.session_id, None)
-    return render_signed_out(provider.sign_out_url(id_token), headers=(delete_cookie,))
+    return render_signed_out(authenticator.sso.sign_out(session), headers=(delete_cookie,))
 
 
 def render_signed_out(
@@ -143,41 +160,44 @@ def _switch_role(ctx: PageContext) -> PageResponse:
 
 async def _start_oidc(ctx: PageContext) -> PageResponse:
     """Redirect to the department's identity provider."""
-    provider = _require_provider(ctx)
-    url, state = await provider.start_sign_in(ctx.query.get("to", ""))
-    return PageResponse(location=url, status=303, headers=(provider.state_cookie_header(state),))
+    client = _require_sso(ctx).client
+    sessions: Sessions = ctx.request.app.authenticator.sessions
+    # The callback is cross-site, so it does not get the SameSite=Strict cookie.
+    previous = ctx.session or ctx.lapsed_session
+    payload = b"" if previous is None else sessions.cookie(previous).encode()
+    url, state = await client.start_sign_in(ctx.query.get("to", ""), payload=payload)
+    return PageResponse(location=url, status=303, headers=(client.state_cookie_header(state),))
 
 
 async def _oidc_callback(ctx: PageContext) -> PageResponse:
-    """Handle the OpenID Connect callback and start a session."""
-    provider = _require_provider(ctx)
+    """Handle the OpenID Connect callback, and start or resume a session."""
+    sso = _require_sso(ctx)
     sessions: Sessions = ctx.request.app.authenticator.sessions
-    user = await provider.finish_sign_in(ctx.request)
-    if not user.roles:
+    tokens = await sso.client.handle_callback(ctx.request)
+    user = await sso.client.get_user(tokens)
+    session = sso.sign_in(user, tokens, previous=sessions.find(tokens.payload.decode()))
+    ctx.session = None  # the page must not show a session that has just been replaced
+    if session is None:
         return ctx.render("no_role.html", status=403, name=user.name, groups=user.groups)
-    session = sessions.start_with_roles(user.actor, user.name, user.roles)
-    assert session is not None, "a new session has not expired"
-    provider.id_tokens[session.content.session_id] = user.id_token
-    value = sessions.cookie(session)
     headers = (
-        session_cookie_header(ctx, value, secure=provider.is_secure),
-        provider.state_cookie_header(""),
+        session_cookie_header(ctx, sessions.cookie(session), secure=sso.client.is_secure),
+        sso.client.state_cookie_header(""),
     )
     # The cookie is SameSite=Strict and this request is cross-site, so redirect from a page.
-    return redirect_page(user.next_url, headers=headers)
+    return redirect_page(tokens.next_url, headers=headers)
 
 
-def _require_provider(ctx: PageContext) -> ConsoleOpenIdClient:
-    provider: ConsoleOpenIdClient | None = ctx.request.app.authenticator.provider
-    if provider is None:
+def _require_sso(ctx: PageContext) -> SingleSignOn:
+    sso: SingleSignOn | None = ctx.request.app.authenticator.sso
+    if sso is None:
         raise Problem("not-found", LocalizedText("this node supports sign-in with tokens only"))
-    return provider
+    return sso
 
 
 PAGES = (
     WebPage("/console/sign-in", _sign_in),
     WebPage("/console/signed-in", _signed_in),
-    WebPage("/console/sign-out", _sign_out),
+    WebPage("/console/sign-out", _sign_out, roles=PUBLIC),
     WebPage("/console/role", _switch_role),
     WebPage("/console/sign-in/department", _start_oidc, roles=PUBLIC),
     WebPage("/console/sign-in/callback", _oidc_callback, roles=PUBLIC),

@@ -22,7 +22,6 @@ import msgspec
 import structlog
 from anyio.to_thread import run_sync
 from authlib.oauth2.client import OAuth2Client
-from cachetools import TTLCache
 from starlette.requests import Request
 
 from node.config import Config
@@ -30,10 +29,16 @@ from node.errors import ConfigInvalid
 from node.gateway.exchange.errors import SignInRefused
 from node.outbound.http import Outgoing
 from node.privacy.oidc.id_token import get_claim, validate_id_token
-from node.privacy.oidc.issuer_client import IssuerUnavailable, discover, request_json, request_token
+from node.privacy.oidc.issuer_client import (
+    IssuerRefusal,
+    IssuerUnavailable,
+    discover,
+    request_json,
+    request_token,
+)
 from node.privacy.oidc.issuer_keys import REFRESH_INTERVAL_S, IssuerKeys
 from node.web.console.pseudonyms import Pseudonyms
-from node.web.console.sessions import SESSION_LIFETIME_MS, CookieSigner
+from node.web.console.sessions import CookieSigner
 from node.web.handlers.problems import Problem
 
 STATE_COOKIE = "concordat-sign-in"
@@ -46,12 +51,6 @@ NEXT_URL_LENGTH_MAX = 2_000
 
 REQUESTS_MAX = 16
 """Maximum number of concurrent requests to a provider. Anonymous clients can start sign-ins."""
-
-ID_TOKENS_BYTES_MAX = 32 * 1024 * 1024
-"""Total size of the ID tokens that are kept for the sign-out of console sessions.
-
-Without its token, a sign-out still reaches the provider, which then asks for confirmation.
-"""
 
 log = structlog.get_logger("concordat")
 
@@ -98,13 +97,14 @@ class ClientRegistration:
 
 
 class TokenResponse(NamedTuple):
-    """The validated result of a code exchange.
+    """A validated response of the token endpoint.
 
     Attributes:
         claims: Claims of the ID token.
         next_url: Where to redirect the user.
         access_token: Authorizes requests to the UserInfo endpoint.
         payload: What was passed to `start_sign_in`.
+        refresh_token: Empty if the provider issued none.
     """
 
     claims: dict[str, Any]
@@ -112,6 +112,7 @@ class TokenResponse(NamedTuple):
     next_url: str
     access_token: str = ""
     payload: bytes = b""
+    refresh_token: str = ""
 
 
 class OpenIdUser(NamedTuple):
@@ -121,15 +122,12 @@ class OpenIdUser(NamedTuple):
         actor: Pseudonym for the ledger.
         roles: Roles at this node, in the order of `[roles]`.
         groups: Groups at the provider.
-        next_url: Where to redirect the user.
     """
 
     actor: str
     name: str
     roles: tuple[str, ...]
     groups: tuple[str, ...]
-    next_url: str
-    id_token: str
 
 
 class OpenIdClient:
@@ -282,6 +280,13 @@ class OpenIdClient:
         client_id, secret = self._registration.client_id, await run_sync(self._read_secret)
         async with self._call_provider():
             response = await request_token(self._outgoing, metadata, client_id, secret, form=body)
+        tokens = await self._validate_response(response)
+        if tokens.claims.get("nonce") != auth_state.nonce:
+            raise _provider_error("its ID token belongs to another sign-in")
+        return tokens._replace(next_url=auth_state.next_url, payload=auth_state.payload)
+
+    async def _validate_response(self, response: dict[str, Any]) -> TokenResponse:
+        """Validate a response of the token endpoint, except for its nonce. Raises Problem."""
         id_token = str(response.get("id_token"))
         try:
             claims = await validate_id_token(
@@ -293,11 +298,12 @@ class OpenIdClient:
             )
         except SignInRefused as error:
             raise _provider_error(f"its ID token is invalid: {error.detail}") from None
-        if claims.get("nonce") != auth_state.nonce:
-            raise _provider_error("its ID token belongs to another sign-in")
-        access_token = str(response.get("access_token"))
         return TokenResponse(
-            claims, id_token, auth_state.next_url, access_token, auth_state.payload
+            claims,
+            id_token,
+            next_url="",
+            access_token=str(response.get("access_token")),
+            refresh_token=str(response.get("refresh_token") or ""),
         )
 
     def _read_secret(self) -> str:
@@ -309,11 +315,7 @@ class OpenIdClient:
 
 
 class ConsoleOpenIdClient(OpenIdClient):
-    """The client for a department's own identity provider, which also determines roles.
-
-    Attributes:
-        id_tokens: The ID token of each console session, by session id. They do not fit in a cookie.
-    """
+    """The client for a department's own identity provider, which also determines roles."""
 
     def __init__(
         self,
@@ -330,18 +332,37 @@ class ConsoleOpenIdClient(OpenIdClient):
             console.issuer, console.client_id, secret, console.scope, console.base_url, "/console"
         )
         super().__init__(registration, signer, outgoing, issuer_keys)
-        self.id_tokens: TTLCache[str, str] = TTLCache(
-            ID_TOKENS_BYTES_MAX, SESSION_LIFETIME_MS / 1000, getsizeof=len
-        )
         self._role_claim = console.role_claim
         self._roles = config.roles
         self._pseudonyms = pseudonyms
 
-    async def finish_sign_in(self, request: Request) -> OpenIdUser:
-        """Complete a sign-in and return the user. Raises Problem on failure."""
-        tokens = await self.handle_callback(request)
+    async def refresh(self, refresh_token: str) -> TokenResponse | None:
+        """Redeem a refresh token (OpenID Connect Core §12).
+
+        Returns:
+            None if the provider refuses it, or omits the ID token, as §12.2 allows.
+
+        Raises:
+            Problem: The provider is unreachable, or its response is invalid.
+        """
+        metadata = await self._discover()
+        body = urlencode({"grant_type": "refresh_token", "refresh_token": refresh_token})
+        client_id, secret = self._registration.client_id, await run_sync(self._read_secret)
+        async with self._call_provider():
+            try:
+                response = await request_token(
+                    self._outgoing, metadata, client_id, secret, form=body
+                )
+            except IssuerRefusal as refusal:
+                if refusal.status in (400, 401, 403):
+                    return None
+                raise
+        return await self._validate_response(response) if "id_token" in response else None
+
+    async def get_user(self, tokens: TokenResponse) -> OpenIdUser:
+        """Return the user whom the tokens identify, with their current roles. Raises Problem."""
         claims = await self._add_userinfo(tokens.claims, tokens.access_token)
-        return await run_sync(self._build_user, claims, tokens)
+        return await run_sync(self._build_user, claims)
 
     async def _add_userinfo(self, claims: dict[str, Any], access_token: str) -> dict[str, Any]:
         """Fetch UserInfo claims if the ID token has no role claim. Raises Problem."""
@@ -354,7 +375,7 @@ class ConsoleOpenIdClient(OpenIdClient):
                 return userinfo | claims
         return claims
 
-    def _build_user(self, claims: dict[str, Any], tokens: TokenResponse) -> OpenIdUser:
+    def _build_user(self, claims: dict[str, Any]) -> OpenIdUser:
         role_claim = get_claim(claims, self._role_claim)
         if not isinstance(role_claim, list):
             role_claim = [role_claim] if role_claim else []
@@ -362,7 +383,7 @@ class ConsoleOpenIdClient(OpenIdClient):
         roles = tuple(dict.fromkeys(role for group, role in self._roles.items() if group in groups))
         name = str(claims.get("name") or claims.get("preferred_username") or claims["sub"])
         actor = self._pseudonyms.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""
-        return OpenIdUser(actor, name, roles, groups, tokens.next_url, tokens.id_token)
+        return OpenIdUser(actor, name, roles, groups)
 
 
 def _read_auth_state(request: Request, signer: CookieSigner) -> _AuthState | None:

@@ -82,10 +82,12 @@ class PageContext:
         pseudonyms: Maps the department's pseudonyms to names. None for a hosted department,
             because the node's identity provider and its users are the host's.
         session: None if the user is not signed in.
+        lapsed_session: The browser's session if it waits for the identity provider's confirmation.
         form: The posted fields.
         submitted: Whether the view should act on the form, instead of only redisplaying it.
         is_revising: Whether the user has gone back from the form's confirmation page.
         is_halted: Whether the node currently cannot get records certified.
+        is_provider_down: Whether the identity provider could not be asked about `lapsed_session`.
     """
 
     request: Request
@@ -94,10 +96,12 @@ class PageContext:
     pseudonyms: Pseudonyms | None
     open_grants: GrantCache
     session: Session | None = None
+    lapsed_session: Session | None = None
     form: FormData = field(default_factory=FormData)
     submitted: bool = False
     is_revising: bool = False
     is_halted: bool = False
+    is_provider_down: bool = False
 
     @property
     def token(self) -> Token:

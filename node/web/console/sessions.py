@@ -1,7 +1,9 @@
 """Browser sessions.
 
-A session is stored in a cookie that is signed with a per-process key. Sessions therefore use no
-server memory, and a restart ends them all. A token-based session ends with its token.
+A session is stored in a cookie that is signed with a per-process key, so a restart ends them all.
+A token-based session ends with its token. A single sign-on session lapses unless the identity
+provider keeps confirming it (`node.web.console.single_sign_on`). A lapsed session authorizes
+nothing, but still identifies the user's forms.
 """
 
 import secrets
@@ -12,6 +14,7 @@ from threading import Lock
 from typing import NamedTuple, TypeVar
 
 import msgspec
+from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.roles import READER_ROLES
@@ -24,6 +27,15 @@ SESSION_COOKIE = "concordat-session"
 
 SESSION_LIFETIME_MS = 10 * 3_600_000
 """Maximum session lifetime: one working day."""
+
+CONFIRMATION_LIFETIME_MS = 15 * 60_000
+"""How long the identity provider's statement about an account and its roles is relied on."""
+
+CONFIRMATION_MARGIN_MS = 60_000
+"""How much earlier a session lapses for pages, so that their scripts can still fetch proofs."""
+
+CONFIRMATIONS_MAX = 100_000
+"""Maximum number of stored confirmations. A session whose confirmation is evicted lapses."""
 
 REVOKED_MAX = 10_000
 """Maximum number of signed-out sessions in the revocation list.
@@ -87,12 +99,24 @@ class SessionContent(msgspec.Struct, array_like=True, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """A valid session, with the token to pass to API route functions and its CSRF token."""
+    """A session that has not ended.
+
+    Attributes:
+        token: To pass to API route functions. With single sign-on, it expires with the identity
+            provider's last confirmation.
+        has_lapsed: Whether the identity provider must confirm the session before it is used.
+    """
 
     content: SessionContent
     department: DepartmentContext
     token: Token
     csrf_token: str
+    has_lapsed: bool = False
+
+
+class _Confirmation(NamedTuple):
+    time_ms: int
+    roles: tuple[str, ...]
 
 
 class _Revocation(NamedTuple):
@@ -111,6 +135,7 @@ class Sessions:
         self._revoked: dict[str, _Revocation] = {}  # by session id
         # user -> time up to which all started sessions are revoked
         self._revoked_up_to_ms: dict[str, int] = {}
+        self._confirmations: LRUCache[str, _Confirmation] = LRUCache(CONFIRMATIONS_MAX)
 
     def start_with_token(self, secret: str) -> Session | None:
         """Start a session with an API token.
@@ -151,7 +176,18 @@ class Sessions:
             roles=roles,
             expires_at_ms=now_ms + SESSION_LIFETIME_MS,
         )
+        with self._lock:
+            self._confirmations[content.session_id] = _Confirmation(now_ms, roles)
         return self._start(content)
+
+    def confirm(self, session: Session, roles: tuple[str, ...]) -> None:
+        """Note that the identity provider has just confirmed a user, with at least one role."""
+        content = session.content
+        confirmation = _Confirmation(self._department.node.clock.now_ms(), roles)
+        with self._lock:
+            self._confirmations[content.session_id] = confirmation
+        if content.roles[0] not in roles:
+            session.department.pending_sign_ins.add((content.actor, roles[0]))
 
     def switch_role(self, session: Session, role: str) -> Session | None:
         """Return the session with another active role, or None if the user does not have it."""
@@ -213,11 +249,23 @@ class Sessions:
         for department in self._department.departments:
             if department.name != content.department:
                 continue
-            token: Token | None = Token(content.actor, content.roles[0], "", content.expires_at_ms)  # type: ignore[arg-type]
-            if content.digest:
-                token = department.tokens.find_by_digest(content.digest)
+            csrf_token = self.signer.csrf_token(content.session_id)
+            if not content.digest:
+                content, until_ms = self._apply_confirmation(content)
+                role_token = Token(content.actor, content.roles[0], "", until_ms)  # type: ignore[arg-type]
+                has_lapsed = now_ms >= until_ms - CONFIRMATION_MARGIN_MS
+                return Session(content, department, role_token, csrf_token, has_lapsed)
+            token = department.tokens.find_by_digest(content.digest)
             if token is not None and token.expires_at_ms > now_ms:
-                return Session(
-                    content, department, token, self.signer.csrf_token(content.session_id)
-                )
+                return Session(content, department, token, csrf_token)
         return None
+
+    def _apply_confirmation(self, content: SessionContent) -> tuple[SessionContent, int]:
+        """Return the content with the roles that were confirmed last, and when those expire."""
+        with self._lock:
+            latest = self._confirmations.get(content.session_id)
+        if latest is None:
+            return content, 0
+        active_first = tuple(sorted(latest.roles, key=lambda role: role != content.roles[0]))
+        content = msgspec.structs.replace(content, roles=active_first)
+        return content, latest.time_ms + CONFIRMATION_LIFETIME_MS

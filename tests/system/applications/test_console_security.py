@@ -108,5 +108,6 @@ def test_form_result_is_visible_only_to_submitter(node: DevConsortium) -> None:
 
 def test_form_without_session_csrf_token_has_no_effect(node: DevConsortium) -> None:
     with signed_in(node) as client:
-        client.post("/console/sign-out", data={"csrf_token": "0" * 64})
-        assert client.get("/console/inbox").status_code == 200
+        form = {"csrf_token": "0" * 64, "decision": "suspend", "suspend": "A test."}
+        page = client.post(f"/console/requests/{node.grant_id}", data=form, follow_redirects=True)
+        assert "Your form has not been submitted yet" in page.text
