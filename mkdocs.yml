@@ -50,6 +50,7 @@ nav:
       - Developers:
           - guides/deploying-an-application.md
           - guides/consent-and-access-logs.md
+          - guides/shared-devices.md
           - guides/exporting-data.md
           - guides/writing-to-a-service.md
           - guides/migrating-from-x-road.md

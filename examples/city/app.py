@@ -23,7 +23,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import date, timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 import httpx2
 import segno
@@ -35,7 +35,13 @@ from fastapi.staticfiles import StaticFiles
 from fastapi.templating import Jinja2Templates
 
 from city import bookings, health, journeys, services
-from city.auth import OFFICIAL, create_session_cookie, read_session_cookie
+from city.auth import (
+    OFFICIAL,
+    compute_form_tag,
+    create_session_cookie,
+    end_session,
+    read_session_cookie,
+)
 from city.facts import Fact, count_certificates, get_values, has_changed, read_facts
 from city.i18n import LANGUAGES, Translator, select_language
 from city.identity import issue_code
@@ -98,10 +104,12 @@ def get_translator(request: Request) -> Translator:
 
 def render(request: Request, template: str, status: int = 200, **context: Any) -> HTMLResponse:
     """Render a template in the visitor's language."""
+    person = read_session_cookie(request.cookies.get("person", ""))
     common = {
         "_": get_translator(request),
         "languages": LANGUAGES,
-        "person": read_session_cookie(request.cookies.get("person", "")),
+        "person": person,
+        "form_tag": person and compute_form_tag(person),
         "official": OFFICIAL,
         "departments": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
@@ -121,11 +129,18 @@ class SignInRequired(Exception):
     """The page requires the user to sign in."""
 
 
-def require_user(request: Request) -> str:
-    """Return the signed-in user. Raises `SignInRequired` if there is none."""
+async def require_user(request: Request) -> str:
+    """Return the signed-in user.
+
+    Raises:
+        SignInRequired: There is none.
+        HTTPException: The submitted form was shown to somebody else, such as in an older tab.
+    """
     person = read_session_cookie(request.cookies.get("person", ""))
     if person is None:
         raise SignInRequired
+    if (await request.form()).get("shown_to") not in (None, compute_form_tag(person)):
+        raise HTTPException(409)
     return person
 
 
@@ -163,6 +178,12 @@ async def _handle_not_found(request: Request, _: Exception) -> Response:
 async def _handle_invalid_form(request: Request, _: Exception) -> Response:
     problem = "The form is incomplete. Please go back, complete it and submit it again."
     return render(request, "problem.html", 400, problem=problem)
+
+
+@app.exception_handler(409)
+async def _handle_form_of_another_user(request: Request, _: Exception) -> Response:
+    problem = "This form was opened by somebody else, so it was not submitted. Please start again."
+    return render(request, "problem.html", 409, problem=problem)
 
 
 @app.exception_handler(NoGrant)
@@ -229,18 +250,46 @@ async def sign_in(request: Request, card: FormField = "") -> Response:
     cookie = create_session_cookie(card)
     if cookie is None:
         return render(request, "sign-in.html", 400, invalid_card=card)
-    response = redirect("/")
+    response = await end_sessions(request)  # the previous user may not have signed out
     secure = request.url.scheme == "https"
     response.set_cookie("person", cookie, httponly=True, samesite="lax", secure=secure)
     return response
 
 
 @app.post("/sign-out")
-async def sign_out() -> Response:
-    """Delete the session cookie."""
-    response = redirect("/")
+async def sign_out(request: Request) -> Response:
+    """Sign out of the portal and of "My data"."""
+    response = await end_sessions(request)
     response.delete_cookie("person")
+    response.headers["Clear-Site-Data"] = '"cache"'  # or Back might show this user's pages
     return response
+
+
+async def end_sessions(request: Request) -> Response:
+    """End the browser's session here, and send it home by way of "My data", which ends its own.
+
+    Every portal must do this at each sign-in and sign-out, because people share phones.
+    """
+    end_session(request.cookies.get("person", ""))
+    if not await may_have_my_data_session(request):
+        return redirect("/")
+    return redirect(f"{MY_DATA_URL}/end-session?{urlencode({'return_to': request.base_url})}")
+
+
+async def may_have_my_data_session(request: Request) -> bool:
+    """Return False only if the browser is certain to have no session, and would get an error."""
+    if not MY_DATA_URL:
+        return False
+    url = urlsplit(MY_DATA_URL)
+    if url.hostname == "127.0.0.1" and request.client and request.client.host != "127.0.0.1":
+        return False  # a phone cannot reach the nodes of `make city`
+    try:
+        async with asyncio.timeout(1):
+            _, connection = await asyncio.open_connection(url.hostname, url.port or url.scheme)
+        connection.close()
+    except OSError as error:  # a node that has stopped has forgotten its sessions
+        return not isinstance(error, ConnectionRefusedError)
+    return True
 
 
 @app.get("/identity")
@@ -256,10 +305,11 @@ async def authorize(request: Request, person: Person) -> Response:
 
 
 @app.get("/identity/sign-out")
-async def end_session(post_logout_redirect_uri: str) -> Response:
+async def sign_out_for_my_data(request: Request, post_logout_redirect_uri: str) -> Response:
     """OpenID Connect end-session endpoint: signing out of "My data" also signs out here."""
     if not MY_DATA_URL or post_logout_redirect_uri != MY_DATA_URL:
         raise HTTPException(404)
+    end_session(request.cookies.get("person", ""))
     response = redirect(MY_DATA_URL)
     response.delete_cookie("person")
     return response

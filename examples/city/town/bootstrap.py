@@ -270,8 +270,10 @@ class Town(Cluster):
         for name in NODES:
             with (self[name].folder / "node.toml").open("a", encoding="utf-8") as file:
                 file.write(f"\n[outgoing]\nca_file = {json.dumps(str(path.resolve()))}\n")
+        origins = [app.replace("127.0.0.1", name) for name in ("127.0.0.1", "localhost")]
         with (portal.folder / "node.toml").open("a", encoding="utf-8") as file:
-            file.write(f'\n[console]\npublic_url = "{portal.url}"\nreturn_origins = "{app}"\n')
+            file.write(f'\n[console]\npublic_url = "{portal.url}"\n')
+            file.write(f'return_origins = "{" ".join(origins)}"\n')
             file.write(f'my_data_issuer = "{issuer}"\n')
         return path
 

@@ -3,6 +3,9 @@
 A session holds the ID token and one period of the access log, only in memory and only until the
 sign-in expires. A browser has one session at a time. URLs and forms below the main page identify
 their session, so a window that one user left open shows nothing about the next user.
+
+A person who signs in to decide on a consent gets a session with a cookie of its own, which serves
+only to confirm that decision.
 """
 
 import asyncio
@@ -23,7 +26,7 @@ from ledger.quotas import FairEvictionIndex
 from node.errors import LocalizedText
 from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
 from node.web.console import csrf
-from node.web.console.oidc import ClientRegistration, OpenIdClient
+from node.web.console.oidc import ClientRegistration, OpenIdClient, TokenResponse
 from node.web.console.page_context import PageContext, PageResponse
 from node.web.console.sessions import CookieSigner
 from node.web.handlers import my_data
@@ -35,6 +38,7 @@ from node.web.tokens import Token
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"
+DECISION_COOKIE = "concordat-my-data-decision"
 
 CLIENTS_MAX = 100
 """Maximum number of cached OpenID Connect clients.
@@ -87,6 +91,7 @@ class SubjectSession:
         issuer: URL of the issuer.
         owner: Identifies the signed-in user, as in `VerifiedSubject`.
         until_ms: When the sign-in expires.
+        decision: The decision on a consent that awaits confirmation, if the session is for that.
         period: The period that was viewed last.
         fetched_ms: When it was fetched.
         default_period: The number of the period that is shown first.
@@ -102,6 +107,7 @@ class SubjectSession:
     id_token: str
     owner: str
     until_ms: int
+    decision: TokenResponse | None = None
     period: StoredPeriod | None = None
     fetched_ms: int = 0
     default_period: int | None = None
@@ -211,10 +217,20 @@ async def run_in_thread(
     return result
 
 
-def get_current_session(ctx: PageContext) -> SubjectSession | None:
-    """Return the session of the request's cookie, or None."""
+def find_session(ctx: PageContext, cookie_name: str) -> SubjectSession | None:
+    """Return the session in one of the request's cookies, or None."""
     now_ms = ctx.department.node.clock.now_ms()
-    return get_sessions(ctx).find(ctx.request.cookies.get(SESSION_COOKIE, ""), now_ms)
+    return get_sessions(ctx).find(ctx.request.cookies.get(cookie_name, ""), now_ms)
+
+
+def get_current_session(ctx: PageContext) -> SubjectSession | None:
+    """Return the session whose data a page may show, or None.
+
+    Another site's link never leads into a session: its user may be somebody else.
+    """
+    if ctx.request.headers.get("sec-fetch-site") == "cross-site":
+        return None
+    return find_session(ctx, SESSION_COOKIE)
 
 
 async def await_session(ctx: PageContext) -> SubjectSession | None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import httpx2
 from support import id_tokens
+from support.console_client import confirm
 
 PORTAL, APP = "https://portal.example", "https://apps.example"
 
@@ -29,6 +30,21 @@ def callback_url(page: httpx2.Response, number: str) -> str:
     request = httpx2.URL(next_url(page)).params
     params = {"state": request["state"], "code": f"{number} {request['nonce']}"}
     return str(httpx2.URL(request["redirect_uri"], params=params))
+
+
+async def sign_in_to_decide(
+    browser: httpx2.AsyncClient, url: str, decision: str, number: str
+) -> httpx2.Response:
+    """Choose a decision on a request for consent, and return the page that asks to confirm it."""
+    form = {"decision": decision, "version": "1"}
+    started = await browser.post(url, data=form, headers={"Sec-Fetch-Site": "same-origin"})
+    return await browser.get(next_url(await browser.get(callback_url(started, number))))
+
+
+async def decide(
+    browser: httpx2.AsyncClient, url: str, decision: str, number: str
+) -> httpx2.Response:
+    return await confirm(browser, await sign_in_to_decide(browser, url, decision, number))
 
 
 async def open_my_data(browser: httpx2.AsyncClient, number: str) -> httpx2.Response:

@@ -22,6 +22,7 @@ from integration.consents.portal_browser import (
     PORTAL,
     callback_url,
     configure_portal,
+    decide,
     find,
     next_url,
     open_my_data,
@@ -45,8 +46,7 @@ async def decline_then_agree(browser: httpx2.AsyncClient, url: str) -> None:
         forged = httpx2.URL(url).copy_set_param("return_to", other)
         response = await browser.post(forged, data={"decision": "decline"}, headers=SAME_ORIGIN)
         assert response.is_client_error and "url=" not in response.text, other
-    declined = await browser.post(url, data={"decision": "decline"}, headers=SAME_ORIGIN)
-    returned = await browser.get(callback_url(declined, ADA))
+    returned = await decide(browser, url, "decline", ADA)
     assert next_url(returned) == f"{APP}/pass?consent=declined"
 
     form = {"decision": "agree", "version": find(r'name="version" value="(\d+)"', page)}
@@ -55,7 +55,8 @@ async def decline_then_agree(browser: httpx2.AsyncClient, url: str) -> None:
     assert forged_form.is_client_error and "request changed" in stale_form.text
     assert not browser.cookies, "no sign-in has started"
     callback = callback_url(await browser.post(url, data=form, headers=SAME_ORIGIN), ADA)
-    assert next_url(await browser.get(callback)) == f"{APP}/pass?consent=given"
+    confirmation = await browser.get(next_url(await browser.get(callback)))
+    assert next_url(await confirm(browser, confirmation)) == f"{APP}/pass?consent=given"
     assert not browser.cookies, "she is not left signed in"
     assert (await browser.get(callback)).is_client_error, "the callback cannot be replayed"
 
@@ -89,13 +90,6 @@ async def withdraw_and_prove(browser: httpx2.AsyncClient, pair: Pair) -> None:
     assert (facts["consumer"], facts["description"]) == ("service-desk", "another task")
 
 
-async def decide(browser: httpx2.AsyncClient, url: str, decision: str) -> httpx2.Response:
-    form = {"decision": decision, "version": "1"}
-    return await browser.get(
-        callback_url(await browser.post(url, data=form, headers=SAME_ORIGIN), ADA)
-    )
-
-
 def assert_unknown(page: httpx2.Response, text: str) -> None:
     assert text in page.text and "url=" not in page.text
     assert find('id="return" href="([^"]+)"', page) == f"{APP}/pass?consent=unknown"
@@ -119,15 +113,15 @@ def test_application_is_told_of_a_refusal_only_if_no_consent_can_be_in_force(
         async with httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser:
             with monkeypatch.context() as patch:
                 patch.setattr(ConsentFetcher, "summarize_missing", summarize_missing)
-                assert_unknown(await decide(browser, url, "decline"), "still in force")
+                assert_unknown(await decide(browser, url, "decline", ADA), "still in force")
 
-            await decide(browser, url, "agree")
+            await decide(browser, url, "agree", ADA)
             with monkeypatch.context() as patch:
                 patch.setattr(consent_portal.ConsentPortal, "_certify", time_out)
-                assert_unknown(await decide(browser, url, "decline"), "still in force")
+                assert_unknown(await decide(browser, url, "decline", ADA), "still in force")
                 assert "In force until" in (await open_my_data(browser, ADA)).text
-                assert_unknown(await decide(browser, url, "agree"), "may still take effect")
-            assert_unknown(await decide(browser, url, "decline"), "still in force")
+                assert_unknown(await decide(browser, url, "agree", ADA), "may still take effect")
+            assert_unknown(await decide(browser, url, "decline", ADA), "still in force")
             assert "In force until" not in (await open_my_data(browser, ADA)).text
 
     run(tmp_path, scenario, prepare=configure_portal)

@@ -29,14 +29,23 @@ def needs_browser() -> str:
     return found.stdout.strip()
 
 
+LIKE_A_PHONE = {
+    "ignore_default_args": ["--disable-back-forward-cache"],
+    "args": ["--test-third-party-cookie-phaseout"],
+}
+"""Options of `chromium` that enable the back/forward cache and block third-party cookies."""
+
+
 @contextmanager
-def chromium() -> Iterator["Browser"]:
-    """Launch Chromium, or skip the test if it is missing."""
+def chromium(**options: Any) -> Iterator["Browser"]:
+    """Launch Chromium with Playwright's options, or skip the test if it is missing."""
     path = needs_browser()
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=path, chromium_sandbox=False)
+        browser = playwright.chromium.launch(
+            executable_path=path, chromium_sandbox=False, **options
+        )
         try:
             yield browser
         finally:

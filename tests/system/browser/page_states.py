@@ -273,9 +273,16 @@ def _sign_in(page: "Page") -> None:
     sign_in_until_complete(page, sign_in)
 
 
+def _agree_to_consent(page: "Page") -> None:
+    page.locator("[name=decision][value=agree]").click()
+    page.get_by_role("button", name="I am").click()
+    page.locator("[name=confirmed]").wait_for()
+
+
 def _decline_consent(page: "Page") -> None:
     page.locator("[name=decision][value=decline]").click()
     page.get_by_role("button", name="I am").click()
+    page.locator("[name=confirmed]").click()
     page.locator("#declined").wait_for()
 
 
@@ -391,6 +398,9 @@ OTHER_STATES = (
     PageState("my data, no page", "/my-data/nowhere", ""),
     PageState("about my data", "/my-data", "", then=_open_about),
     PageState("one use", "/my-data", "", then=_open_first_entry),
+    PageState(
+        "consent confirmation", "/my-data/consents/new?grant={consent}", "", then=_agree_to_consent
+    ),
     PageState(
         "consent declined", "/my-data/consents/new?grant={consent}", "", then=_decline_consent
     ),

@@ -92,6 +92,7 @@ def open_form(page: "Page", service: str = "leisure-pass") -> None:
 def give_consent(page: "Page") -> None:
     open_form(page)
     page.locator("button[value=agree]").click()
+    page.locator("button[name=confirmed]").click()
     expect(page.get_by_role("status")).to_contain_text("Thank you for your consent")
 
 

@@ -1,8 +1,10 @@
 """Residents of the example city correct an income on a phone, and change their minds on consent."""
 
 import re
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+import httpx2
 import pytest
 from city.i18n import Translator
 from city.town.bootstrap import ROLES, VISITOR, Town
@@ -12,6 +14,8 @@ from concordat_client import Client, ConsentRequired
 from support.write_load import wait_for
 
 from system.browser.helpers import (
+    LIKE_A_PHONE,
+    chromium,
     confirm,
     expect,
     find_accessibility_violations,
@@ -25,6 +29,12 @@ pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
 CONTACT = "privacy@city.example"
 USER_CONTENT = f"Example City {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES} {CONTACT}"
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator["Browser"]:
+    with chromium(**LIKE_A_PHONE) as instance:
+        yield instance
 
 
 def open_phone(browser: "Browser", language: str, url: str) -> "Page":
@@ -137,6 +147,7 @@ def open_consent_tabs(browser: "Browser", town: Town, person: str, count: int) -
 
 def decide(tab: "Page", decision: str, message: str) -> None:
     tab.get_by_role("button", name=decision).click()
+    tab.get_by_role("button", name="Confirm").click()
     expect(tab.get_by_role("status")).to_contain_text(message)
 
 
@@ -169,6 +180,8 @@ def test_last_decision_about_a_consent_is_in_force(browser: "Browser", town: Tow
     assert "You declined" not in second.content()
 
     third.go_back()
+    expect(third.locator("main")).to_contain_text("This page has expired")
+    third.go_back()
     decide(third, "Decline", "You declined")
     assert not is_income_released(town, person)
 
@@ -195,3 +208,63 @@ def test_withdrawal_on_an_outdated_page_ends_a_newer_consent(
     confirm(outdated)
     expect(outdated.locator("#consents [data-status=withdrawn]")).to_have_count(2)
     assert not is_income_released(town, person)
+
+
+def sign_in_to_portal(page: "Page", person: str) -> None:
+    page.locator("[name=card]").fill(person)
+    page.keyboard.press("Enter")
+    page.locator("form[action='/sign-out']").wait_for()
+
+
+def open_my_data(page: "Page", person: str) -> None:
+    page.get_by_role("link", name="See who used my data").click()
+    page.get_by_role("link", name="Sign in").click()
+    expect(page.locator("#searched")).to_contain_text(person)
+
+
+def test_signing_out_of_the_portal_leaves_nothing_on_a_shared_phone(
+    browser: "Browser", town: Town
+) -> None:
+    first, second = "SYN-000027", "SYN-000028"
+    phone = browser.new_context(locale="en-GB").new_page()
+    phone.goto(town.app)
+    sign_in_to_portal(phone, first)
+    open_my_data(phone, first)
+    other_tab = phone.context.new_page()
+    other_tab.goto(phone.url)
+    expect(other_tab.locator("#searched")).to_contain_text(first)
+    copy = {each["name"]: each["value"] for each in phone.context.cookies()}
+
+    phone.get_by_role("link", name="Back to the portal").first.click()
+    phone.get_by_role("button", name="Sign out").click()
+    phone.locator("[name=card]").wait_for()
+    while not phone.url.endswith("/my-data"):
+        phone.go_back(wait_until="commit")
+    expect(phone.get_by_role("link", name="Sign in")).to_be_visible()
+    other_tab.evaluate("dispatchEvent(new Event('focus'))")  # Playwright keeps all tabs focused
+    expect(other_tab.get_by_role("link", name="Sign in")).to_be_visible()
+    with httpx2.Client(cookies=copy, trust_env=False, timeout=60) as thief:
+        assert "Sign out" not in thief.get(town.app).text
+        assert first not in thief.get(f"{town[PORTAL].url}/my-data").text
+
+    phone.goto(town.app)
+    sign_in_to_portal(phone, second)
+    open_my_data(phone, second)
+
+
+def test_signing_in_as_another_person_ends_the_pages_of_the_first(
+    browser: "Browser", town: Town
+) -> None:
+    first, second = "SYN-000029", "SYN-000030"
+    context = browser.new_context(locale="en-GB", base_url=town.app)
+    tab, sign_in_tab, form_tab = (context.new_page() for _ in range(3))
+    for each in (tab, sign_in_tab):
+        each.goto("/")
+    sign_in_to_portal(tab, first)
+    open_my_data(tab, first)
+    form_tab.goto("/services/rent-allowance")
+
+    sign_in_to_portal(sign_in_tab, second)
+    open_my_data(sign_in_tab, second)
+    form_tab.locator("main button.first").click()
+    expect(form_tab.locator("h1")).to_contain_text("opened by somebody else")

@@ -1,11 +1,15 @@
 """The console and My data with a real Keycloak behind nginx, set up by docs/guides/keycloak.md."""
 
+import asyncio
+import html
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,8 +20,10 @@ import pytest
 from city.town.issuer import write_certificate
 from joserfc import jws
 from joserfc.jwk import ECKey, RSAKey
+from support import event_loop
 from support.cluster import Cluster
-from support.in_process_cluster import bootstrap_cluster
+from support.console_client import skip_minutes
+from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 from support.interop_tools import KEYCLOAK, QUICK_JVM
 from support.json_api import Reply, json_api, read
 from support.ports import free_ports
@@ -27,8 +33,12 @@ from support.runbook_commands import code_blocks, page_section
 from support.terminal import Terminal
 from support.write_load import wait_for
 
+from node.admin.server.app import make_app
+from node.admin.server.wiring import run_node
+from node.config import load_config
 from node.gateway.sources.base import SourceUnavailable
-from system.browser.helpers import chromium, expect
+from system.browser.helpers import LIKE_A_PHONE, chromium, expect
+from system.browser.keycloak_portal import run_portal
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -102,17 +112,18 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     needs_file(str(KEYCLOAK))
     folder = tmp_path_factory.mktemp("keycloak")
     with ExitStack() as stack:
-        browser = stack.enter_context(chromium())
+        browser = stack.enter_context(chromium(**LIKE_A_PHONE))
         cluster = Cluster(tmp_path_factory.mktemp("node"), {"housing": "Housing Bureau"})
         stack.callback(cluster.close)
         bootstrap_cluster(cluster)
         node = cluster["housing"]
-        data_port, login_port, keycloak_port = free_ports(3)
+        data_port, login_port, keycloak_port, portal_port = free_ports(4)
         proxy = Proxy(node, data_port, folder / "access.log")
         replacements = {
             "8080": str(keycloak_port),
             "https://data.example": proxy.url,
             "https://login.example": f"https://localhost:{login_port}",
+            "https://apps.example": f"http://localhost:{portal_port}",
             "listen 443": f"listen 127.0.0.1:{login_port}",
             "/etc/keycloak/tls": str(folder),
             "/etc/concordat/city-ca.pem": str(folder / "fullchain.pem"),
@@ -132,6 +143,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         start_keycloak(stack, terminal, keycloak_port)
         terminal.run(page_section("Create the realm for officials", guide="keycloak.md"))
         terminal.run(page_section("Create the realm for citizens", guide="keycloak.md"))
+        terminal.run(page_section("Connect a portal", guide="keycloak.md"))
         with (node.folder / "node.toml").open("a", encoding="utf-8") as file:
             file.write("\n" + read_block(terminal, "Configure the node", "toml"))
         cluster.start()
@@ -180,6 +192,101 @@ def test_citizen_signs_in_before_and_after_a_key_rotation(site: Site) -> None:
     site.terminal.run(page_section("Rotate a signing key", guide="keycloak.md"))
     sign_in(page, "ada")
     assert sign_out(page) != old_key
+
+
+def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> None:
+    local = site.terminal.replacements
+    portal, issuer = (
+        local["https://apps.example"],
+        f"{local['https://login.example']}/realms/citizens",
+    )
+    assert httpx2.URL(portal).host != httpx2.URL(site.url).host
+    secret = (site.terminal.directory / "portal.secret").read_text().strip()
+
+    def enter_password(page: "Page") -> None:
+        page.locator("#password").fill(PASSWORD)
+        page.locator("#kc-login").click()
+
+    def open_my_data(page: "Page") -> None:
+        page.get_by_role("link", name="My data").click()
+        page.get_by_role("link", name="Sign in").click()
+        enter_password(page)
+        expect(page.locator("header")).to_contain_text("Ada Example")
+
+    with run_portal(portal, issuer, secret, my_data=f"{site.url}/my-data"):
+        page = site.open(f"{portal}/sign-in")
+        page.locator("#username").fill("ada")
+        enter_password(page)
+        open_my_data(page)
+        copy = page.context.cookies(f"{site.url}/my-data")
+        page.get_by_role("link", name="Back to the portal").first.click()
+        page.get_by_role("link", name="Sign out").click()
+        page.get_by_role("link", name="Sign in").wait_for()
+        while not page.url.startswith(site.url):
+            page.go_back(wait_until="commit")
+        expect(page.get_by_role("link", name="Sign in")).to_be_visible()
+        page.context.add_cookies(copy)
+        page.goto("/my-data")
+
+        # She signs in to My data alone, and leaves. Then somebody else signs in to the portal.
+        sign_in(page, "ada")
+        site.terminal.run(
+            [
+                "kcadm.sh create users -r citizens -s username=bo -s enabled=true "
+                "-s email=bo@mail.example -s firstName=Bo -s lastName=Example "
+                f"""-s 'credentials=[{{"type": "password", "value": "{PASSWORD}"}}]'"""
+            ]
+        )
+        page.goto(f"{portal}/sign-in")
+        page.locator("#reset-login").click()
+        page.locator("#username").fill("bo")
+        enter_password(page)
+        page.get_by_role("link", name="Sign out").wait_for()
+        page.goto("/my-data")
+        expect(page.get_by_role("link", name="Sign in")).to_be_visible()
+
+
+def test_console_session_ends_when_the_account_is_disabled(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Runs a second node in this process, whose clock the test can advance."""
+    folder = bootstrap_single_node(tmp_path)
+    for name in ("console.secret", "my-data.secret"):
+        shutil.copy(site.terminal.directory / name, folder)
+    with (folder / "node.toml").open("a", encoding="utf-8") as file:
+        file.write("\n" + read_block(site.terminal, "Configure the node", "toml"))
+    create = (
+        "kcadm.sh create users -r staff -i -s username=eve -s enabled=true -s firstName=Eve "
+        "-s lastName=Example -s email=eve@housing.example -s 'groups=[\"data-stewards\"]' "
+        f"""-s 'credentials=[{{"type": "password", "value": "{PASSWORD}"}}]'"""
+    )
+    user_id = site.terminal.run([create]).split()[-1]
+
+    async def scenario() -> None:
+        async with (
+            run_node(load_config(folder / "node.toml")) as department,
+            httpx2.AsyncClient(
+                base_url=site.url,
+                mounts={site.url: httpx2.ASGITransport(make_app(department))},
+                follow_redirects=True,
+                trust_env=False,
+                verify=False,
+                timeout=120,
+            ) as browser,
+        ):
+            login = await browser.get("/console/sign-in/department")
+            action = html.unescape(re.findall('action="([^"]+)"', login.text)[0])
+            await browser.post(action, data={"username": "eve", "password": PASSWORD})
+            skip_minutes(monkeypatch, 15)
+            assert "Eve Example, steward" in (await browser.get("/console/inbox")).text
+            disable = f"kcadm.sh update users/{user_id} -r staff -s enabled=false"
+            await asyncio.to_thread(site.terminal.run, [disable])
+            skip_minutes(monkeypatch, 15)
+            assert "Eve Example" not in (await browser.get("/console/inbox")).text
+            assert (await browser.get("/console/inbox")).status_code == 401
+
+    with ThreadPoolExecutor(1) as thread:  # Playwright runs an event loop in this one
+        thread.submit(event_loop.run, scenario()).result()
 
 
 def test_doctor_reports_both_realms(site: Site) -> None:

@@ -45,6 +45,7 @@ UNREACHABLE = {
     "/redoc": "an alias that no page links to",
     "/verify/genesis.json": "fetched by a script",
     "/verify/voters.json": "fetched by a script",
+    "/my-data/session": "fetched by a script",
     "/my-data/history": "needs a usage index too",
     "/my-data/history.json": "needs a usage index too",
     "/my-data/access-log/{number}": "needs a usage index, which appears every five minutes",

@@ -130,5 +130,3 @@ print.addEventListener("click", () => globalThis.print());
 addEventListener("beforeprint", () => {
   for (const item of document.querySelectorAll("details:not(#periods)")) item.open = true;
 });
-// Reload a page from the back/forward cache, because another user may have signed in since.
-addEventListener("pageshow", (event) => event.persisted && location.reload());

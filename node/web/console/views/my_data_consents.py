@@ -1,6 +1,6 @@
 """The pages on which a data subject gives a consent, withdraws it and downloads its proof.
 
-    application ──> /my-data/consents/new ──> issuer ──> sign-in callback ──> application
+    application ──> /my-data/consents/new ──> issuer ──> confirmation ──> application
 
 Agreeing is a sign-in whose nonce commits to the terms (`node.privacy.consent.messages`). Declining
 is a sign-in too, because it withdraws the person's earlier consents, and a session in this browser
@@ -13,7 +13,7 @@ The application is told `consent=given` or `consent=declined` only once that is 
 
 import re
 from collections.abc import Sequence
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
@@ -215,10 +215,25 @@ async def _start_sign_in(
     return redirect_page(url, headers=headers)
 
 
+async def describe_decision(ctx: PageContext, tokens: TokenResponse) -> dict[str, Any]:
+    """Return the variables with which `confirm_consent.html` states a decision. Raises Problem."""
+    decision = _DECISION.decode(tokens.payload)
+    is_agreement = isinstance(decision, _Agreement)
+    asked = None
+    try:
+        terms = _build_terms(ctx.department, decision.grant_id)
+        [asked] = await run_in_thread(ctx, _describe_terms, ctx, [terms])
+    except Problem:
+        if is_agreement:  # a person can decline even while the grant is suspended
+            raise
+    cancel_url = _request_url(decision.grant_id, decision.return_to)
+    return {"is_agreement": is_agreement, "asked": asked, "cancel_url": cancel_url}
+
+
 async def record_decision(
     ctx: PageContext, tokens: TokenResponse, person: VerifiedSubject
 ) -> PageResponse | None:
-    """Record the decision for which a person has signed in.
+    """Record the decision that a person has signed in for and confirmed.
 
     Returns:
         The next page, or None to continue to "My data". A person who returns to an application gets

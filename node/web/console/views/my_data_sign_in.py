@@ -3,42 +3,60 @@
 The data subject signs in at an issuer that the ledger lists for this department's portal. The ID
 token is forwarded to the departments, which validate it themselves
 (`node.web.http.routes.my_data`).
+
+A portal ends the session by sending the browser through `/my-data/end-session`. OpenID Connect's
+own notifications would not do. Front-channel logout needs third-party cookies. Back-channel logout
+needs an issuer that has sessions, and may reach another of the department's nodes.
 """
 
 import asyncio
 import contextlib
 from dataclasses import replace
 
-from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX
+from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX, VerifiedSubject
 from node.web.console.login import is_secure, render_signed_out
-from node.web.console.oidc import pending_issuer
+from node.web.console.oidc import TokenResponse, pending_issuer
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
 from node.web.console.subject_sessions import (
+    DECISION_COOKIE,
     HOME,
     SESSION_COOKIE,
     SubjectSession,
     SubjectSessions,
     citizen_errors,
+    find_session,
     get_client,
-    get_current_session,
     get_sessions,
     has_valid_csrf_token,
     list_registrations,
+    parse_return_url,
 )
-from node.web.console.views.my_data_consents import record_decision
+from node.web.console.views.my_data_consents import describe_decision, record_decision
 from node.web.handlers import my_data
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 
+CONFIRM = f"{HOME}/consents/confirm"
 
-def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, str]:
+COOKIES = (SESSION_COOKIE, DECISION_COOKIE)
+
+
+def _cookie_header(ctx: PageContext, name: str, value: str) -> tuple[str, str]:
+    """Return the header that sets a session's cookie, or deletes it if `value` is empty.
+
+    It is SameSite=Lax, so that redirects from a portal or an issuer can end the session.
+    """
     url = ctx.department.node.config.console.public_url
     secure_flag = "; Secure" if url.startswith("https://") or is_secure(ctx.request) else ""
     path = ctx.root_path + HOME
-    header = (
-        f"{SESSION_COOKIE}={value}; Path={path}; HttpOnly; SameSite=Strict; Max-Age={max_age_s}"
-    )
+    max_age_s = SIGN_IN_AGE_MS_MAX // 1000 if value else 0
+    header = f"{name}={value}; Path={path}; HttpOnly; SameSite=Lax; Max-Age={max_age_s}"
     return "Set-Cookie", header + secure_flag
+
+
+def _list_sessions(ctx: PageContext) -> list[SubjectSession]:
+    """Return the sessions of this browser."""
+    return [session for name in COOKIES if (session := find_session(ctx, name))]
 
 
 async def _start_oidc(ctx: PageContext) -> PageResponse:
@@ -50,28 +68,45 @@ async def _start_oidc(ctx: PageContext) -> PageResponse:
 
 
 async def _oidc_callback(ctx: PageContext) -> PageResponse:
-    """Handle the OpenID Connect callback, and start fetching the access log."""
+    """Handle the OpenID Connect callback, and start a session."""
     sessions = get_sessions(ctx)
     client = get_client(ctx, pending_issuer(ctx.request, sessions.signer) or "unknown")
     with citizen_errors():
         tokens = await client.handle_callback(ctx.request)
         subject = await my_data.authenticate_person(ctx.department, tokens.id_token)
-    if tokens.payload and (page := await record_decision(ctx, tokens, subject)):
-        return replace(page, headers=(client.state_cookie_header(""),))
-    name = str(tokens.claims.get("name") or "")[:100]
+    session, cookie = _start_session(ctx, tokens, subject)
+    url = f"{CONFIRM}?session={session.url_tag}" if session.decision else tokens.next_url
+    # This request is cross-site, and an HTTP redirect would be too (`get_current_session`).
+    return redirect_page(url, headers=(cookie, client.state_cookie_header("")))
+
+
+def _start_session(
+    ctx: PageContext, tokens: TokenResponse, subject: VerifiedSubject
+) -> tuple[SubjectSession, tuple[str, str]]:
+    """Start a session, and return it with its Set-Cookie header. Raises Problem.
+
+    This ends the session that it replaces, and any that another person has left in the browser.
+    """
+    sessions = get_sessions(ctx)
+    cookie_name = DECISION_COOKIE if tokens.payload else SESSION_COOKIE
+    for other in _list_sessions(ctx):
+        if other.owner != subject.principal or other.key == ctx.request.cookies.get(cookie_name):
+            sessions.remove(other.key)
     session = SubjectSession(
-        name, tokens.claims["iss"], tokens.id_token, subject.principal, subject.expires_ms
+        name=str(tokens.claims.get("name") or "")[:100],
+        issuer=tokens.claims["iss"],
+        id_token=tokens.id_token,
+        owner=subject.principal,
+        until_ms=subject.expires_ms,
+        decision=tokens if tokens.payload else None,
     )
     sessions.add(session)
     remaining_s = (session.until_ms - ctx.department.node.clock.now_ms()) / 1000
     asyncio.get_running_loop().call_later(remaining_s, sessions.remove, session.key)
-    session.fetch_task = asyncio.create_task(_fetch_access_log(ctx.department, sessions, session))
-    headers = (
-        _cookie_header(ctx, session.key, SIGN_IN_AGE_MS_MAX // 1000),
-        client.state_cookie_header(""),
-    )
-    # The cookie is SameSite=Strict and this request is cross-site, so redirect from a page.
-    return redirect_page(tokens.next_url, headers=headers)
+    if session.decision is None:
+        fetch = _fetch_access_log(ctx.department, sessions, session)
+        session.fetch_task = asyncio.create_task(fetch)
+    return session, _cookie_header(ctx, cookie_name, session.key)
 
 
 async def _fetch_access_log(
@@ -81,25 +116,84 @@ async def _fetch_access_log(
     await sessions.fetch_period(department, session, None)
 
 
-async def _sign_out(ctx: PageContext) -> PageResponse:
-    """End the session here and at the issuer, because the browser may be shared."""
-    session = get_current_session(ctx)
-    if not ctx.submitted or (session is not None and not has_valid_csrf_token(ctx, session)):
-        return ctx.redirect(HOME)
-    logout_url = None
-    if session is not None:
+async def _confirm_decision(ctx: PageContext) -> PageResponse:
+    """Name the person who has signed in to decide on a consent, and record what they confirm.
+
+    An issuer may sign in whoever used the browser last without asking, despite `prompt=login`.
+    """
+    expired = ctx.render("my_data_consent_result.html", status=401, result="unconfirmed")
+    session = find_session(ctx, DECISION_COOKIE)
+    if session is None or session.decision is None or ctx.query.get("session") != session.url_tag:
+        return expired
+    tokens = session.decision
+    try:
+        person = await my_data.authenticate_person(ctx.department, session.id_token)
+    except Problem:
+        return expired
+    if not has_valid_csrf_token(ctx, session):
+        return ctx.render(
+            "confirm_consent.html",
+            subject_session=session,
+            person=person,
+            action_url=f"{CONFIRM}?session={session.url_tag}",
+            hidden_fields=(),
+            **await describe_decision(ctx, tokens),
+        )
+    page = await record_decision(ctx, tokens, person)
+    is_signed_in = find_session(ctx, DECISION_COOKIE) is session
+    get_sessions(ctx).remove(session.key)
+    headers = [_cookie_header(ctx, DECISION_COOKIE, "")]
+    if page is None and is_signed_in:
+        _, cookie = _start_session(ctx, tokens._replace(payload=b""), person)
+        headers.append(cookie)
+    return replace(page or redirect_page(tokens.next_url), headers=tuple(headers))
+
+
+def _end_sessions(ctx: PageContext) -> tuple[tuple[str, str], ...]:
+    """End this browser's sessions, and return the headers that make it forget them."""
+    for session in _list_sessions(ctx):
         get_sessions(ctx).remove(session.key)
+    deleted = [_cookie_header(ctx, name, "") for name in COOKIES if name in ctx.request.cookies]
+    return (*deleted, ("Clear-Site-Data", '"cache"')) if deleted else ()
+
+
+async def _sign_out(ctx: PageContext) -> PageResponse:
+    """End the session here and at the issuer, because the browser may be shared.
+
+    This needs no CSRF token, because an older tab has that of an earlier session.
+    """
+    if not ctx.submitted:
+        return ctx.redirect(HOME)
+    sessions, logout_url = _list_sessions(ctx), None
+    headers = _end_sessions(ctx)
     with contextlib.suppress(Problem):  # a governance vote may have removed the issuer
-        if session is not None:
-            logout_url = get_client(ctx, session.issuer).sign_out_url(session.id_token)
+        if sessions:
+            logout_url = get_client(ctx, sessions[0].issuer).sign_out_url(sessions[0].id_token)
         elif len(list_registrations(ctx.department)) == 1:  # the session there outlasts this one
             logout_url = get_client(ctx, "").sign_out_url(None)
-    headers = (_cookie_header(ctx, "", 0), ("Clear-Site-Data", '"cache"'))
     return render_signed_out(logout_url, headers=headers)
+
+
+async def _end_session(ctx: PageContext) -> PageResponse:
+    """End the session for a portal whose user has changed, and return to the portal.
+
+    The issuer's session is left alone, because it may be that of the portal's new user.
+    """
+    headers = _end_sessions(ctx)  # first, so that a wrong `return_to` leaves nobody signed in
+    return PageResponse(location=parse_return_url(ctx) or HOME, status=303, headers=headers)
+
+
+async def _check_session(ctx: PageContext) -> PageResponse:
+    """Tell an open page whether its session still exists (`static/private-page.js`)."""
+    is_open = any(session.url_tag == ctx.query.get("session") for session in _list_sessions(ctx))
+    return PageResponse(content=b"true" if is_open else b"false", media_type="application/json")
 
 
 PAGES = (
     WebPage(f"{HOME}/sign-in", _start_oidc, roles=PUBLIC),
     WebPage(f"{HOME}/sign-in/callback", _oidc_callback, roles=PUBLIC),
+    WebPage(CONFIRM, _confirm_decision, roles=PUBLIC),
     WebPage(f"{HOME}/sign-out", _sign_out, roles=PUBLIC),
+    WebPage(f"{HOME}/end-session", _end_session, roles=PUBLIC),
+    WebPage(f"{HOME}/session", _check_session, roles=PUBLIC),
 )

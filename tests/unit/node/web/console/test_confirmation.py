@@ -34,8 +34,9 @@ IMMEDIATE = {
     "/console/sign-out",
     "/my-data/history",
     "/my-data/sign-out",
-    # The page itself states the effect, and signing in confirms it.
+    # The first starts a sign-in, and the second is the confirmation page that follows it.
     "/my-data/consents/new",
+    "/my-data/consents/confirm",
 }
 """Routes that act on the first submission."""
 
