@@ -130,7 +130,7 @@ async def _confirm_decision(ctx: PageContext) -> PageResponse:
         person = await my_data.authenticate_person(ctx.department, session.id_token)
     except Problem:
         return expired
-    if not has_valid_csrf_token(ctx, session):
+    if "confirmed" not in ctx.form or not has_valid_csrf_token(ctx, session):
         return ctx.render(
             "confirm_consent.html",
             subject_session=session,
