@@ -104,7 +104,7 @@ class SingleSignOn:
 
     def sign_out(self, session: Session | None) -> str | None:
         """Forget a session's tokens, and return the provider's logout URL, if it has one."""
-        entry = session and self._by_session_id.pop(session.content.session_id, None)
+        entry = self._by_session_id.pop(session.content.session_id, None) if session else None
         return self.client.sign_out_url(entry.id_token if entry else None)
 
     async def _refresh(self, session: Session, entry: _ProviderSession) -> None:

@@ -232,14 +232,14 @@ def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> Non
         sign_in(page, "ada")
         site.terminal.run(
             [
-                "kcadm.sh create users -r citizens -s username=bo -s enabled=true "
-                "-s email=bo@mail.example -s firstName=Bo -s lastName=Example "
+                "kcadm.sh create users -r citizens -s username=bob -s enabled=true "
+                "-s email=bob@mail.example -s firstName=Bob -s lastName=Example "
                 f"""-s 'credentials=[{{"type": "password", "value": "{PASSWORD}"}}]'"""
             ]
         )
         page.goto(f"{portal}/sign-in")
         page.locator("#reset-login").click()
-        page.locator("#username").fill("bo")
+        page.locator("#username").fill("bob")
         enter_password(page)
         page.get_by_role("link", name="Sign out").wait_for()
         page.goto("/my-data")
