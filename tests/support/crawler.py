@@ -201,7 +201,12 @@ class _Visit:
         buttons = {each.name: each for each in self._find_buttons(page)}
         if "revise" in buttons and (form := self._submit(buttons["revise"])).is_error:
             return form
-        return self._submit(buttons["confirmed"]) if "confirmed" in buttons else page
+        if "confirmed" not in buttons:
+            return page
+        result = self._submit(buttons["confirmed"])
+        if result.is_success:  # a consent is confirmed at a route of its own
+            self._crawler.reached.add(("POST", self._crawler.get_route(buttons["confirmed"].url)))
+        return result
 
     def _record(self, button: Button, page: httpx2.Response) -> None:
         crawler = self._crawler

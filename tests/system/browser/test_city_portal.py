@@ -151,6 +151,7 @@ def test_withdrawn_consent_stops_a_draft(page: "Page", town: Town, person: str) 
     press(page, "Confirm and apply")
     assert set(list_statuses(town, person)) == {"draft"}
     page.locator("button[value=decline]").click()
+    page.locator("button[name=confirmed]").click()
     expect(page.get_by_role("status")).to_contain_text("You declined")
 
 

@@ -399,7 +399,7 @@ def test_personal_pages_are_not_cacheable(site: MyDataSite) -> None:
         answer = page.request.get(str(address))
         assert answer.headers["cache-control"] == "no-store", address
     [cookie] = [each for each in page.context.cookies() if each["name"] == "concordat-my-data"]
-    assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Strict", "/my-data")
+    assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Lax", "/my-data")
 
 
 def test_steward_in_same_browser_cannot_open_personal_pages(site: MyDataSite) -> None:
