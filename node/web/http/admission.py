@@ -271,7 +271,8 @@ class AdmissionMiddleware:
         if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):
             console = await shield(self._console)
             user = console.get_session(headers.get("cookie", ""))
-            if user is not None:
+            # Only a page can ask the identity provider to renew a session's token.
+            if user is not None and user.token.expires_at_ms > self._node.clock.now_ms():
                 return user.department, user.token
         scheme, _, secret = authorization.partition(" ")
         if scheme.lower() == "basic" and CALL_PATHS.fullmatch(path):

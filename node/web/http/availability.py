@@ -14,6 +14,7 @@ ALWAYS_SERVED = (
     "/v1/whoami",
     "/v1/metrics",
     "/v1/openapi.json",
+    "/my-data/end-session",  # every sign-in to a portal passes through it
 )
 """Routes that a node still serves when it is out of service."""
 
