@@ -503,6 +503,8 @@ class Query:
         row_filter: The grant's conditions, which the provider adds. A row outside them must not
             cause an error. Only those that are also in `conditions` select rows.
         accepted_malformed: That of the dataset's description, which the provider adds.
+        sorted_rows_max: If the provider sets it, a source sorts the rows that may match by the
+            fields that it reads, and examines at most this many.
     """
 
     conditions: tuple[Condition, ...] = ()
@@ -514,6 +516,7 @@ class Query:
     spellings: tuple[str, ...] = ()
     row_filter: tuple[Condition, ...] = ()
     accepted_malformed: int = 0
+    sorted_rows_max: int | None = None
 
 
 def parse_query(

@@ -91,6 +91,9 @@ DISK_RESERVE_BYTES = 1024**3
 DISK_RESERVE_DIVISOR = 20
 """Exports leave only 1/n of the disk free if that is less than `DISK_RESERVE_BYTES`."""
 
+SPILL_PREFIX = "sort-"
+"""Starts the name of each directory in which an export sorts the rows of a file, in plaintext."""
+
 Owner: TypeAlias = tuple[str] | tuple[str, str]
 """The owner whose quota a result uses, optionally followed by a partition of that quota."""
 
@@ -171,6 +174,12 @@ class ExportSpool(Spool):
         "the operator to raise limits.export_spool_bytes_max"
     )
 
+    def __init__(self, directory: Path, *, bytes_max: int) -> None:
+        """Remove what the exports of a killed node have spilled."""
+        super().__init__(directory, bytes_max=bytes_max)
+        for leftover in directory.glob(f"{SPILL_PREFIX}*"):
+            shutil.rmtree(leftover)
+
     def reserve(self, owner: Owner, size_bytes: int) -> None:
         """Reserve space like `Spool.reserve`. Raises Unavailable if the disk is nearly full."""
         if size_bytes > MEMORY_BYTES:
@@ -216,6 +225,13 @@ class SpooledResult:
         self.hashes: list[bytes] = []
         self.sizes: list[int] = []
         self.size_bytes = 0
+
+    def create_spill_directory(self) -> tempfile.TemporaryDirectory[str]:
+        """Create a directory that only the node's user can enter. Raises Unavailable."""
+        try:
+            return tempfile.TemporaryDirectory(prefix=SPILL_PREFIX, dir=self._directory)
+        except OSError as error:
+            raise unavailable(error, self._directory) from None
 
     @property
     def count(self) -> int:

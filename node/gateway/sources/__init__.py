@@ -9,6 +9,7 @@ before releasing it.
 | the `Source` interface (start here)               | `base`                                  |
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
+| order rows by their values                        | `ordering`, `sql_ordering`              |
 | read and look up identifiers                      | `subject_fields`                        |
 | find the badly stored ones                        | `number_columns`, `similar_cells`       |
 | find resident numbers that nobody would tag       | `undeclared_numbers`                    |
@@ -32,5 +33,6 @@ before releasing it.
 | the rows and columns in their responses           | `http_rows`                             |
 | REST and SOAP services, which are not tables      | `service`                               |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
+| sort the wide rows of a file on disk              | `line_sorter`                           |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |
 """

@@ -81,6 +81,8 @@ FIRST_PAGE_ROWS, PAGE_ROWS_MAX = 16, 1_000
 PAGE_BYTES = 1024 * 1024
 """Target size of a page in memory, estimated from the rows of the previous page."""
 
+_NARROW_QUERY = "narrow the query, or request an export"
+
 WAL_REMEDY = (
     "In WAL mode, even a reader has to create files beside the database. Run PRAGMA "
     "journal_mode=DELETE in it, or let the node's user write to its directory and add that "
@@ -205,6 +207,13 @@ class EmptySource(SourceDataError):
 
 class AmbiguousSourceData(SourceDataError):
     """The source has a value that cannot be read until its notation is configured."""
+
+
+class TooManyRows(QueryRefused):
+    """A query needs more rows than may be read."""
+
+    def __init__(self, rows_max: int) -> None:
+        super().__init__(f"more than {rows_max} rows match; {_NARROW_QUERY}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -358,6 +367,7 @@ class Source(ABC):
 
     Attributes:
         concurrency_max: The most requests that the provider sends to the source at once.
+        can_sort: Whether `stream` implements `Query.sorted_rows_max`.
         local_file: The file of which each node has its own copy, if the source reads one.
         notations: How the source writes its values.
         may_be_empty: Whether a file or table without rows is served. Otherwise reads fail with
@@ -367,6 +377,7 @@ class Source(ABC):
 
     name: str
     concurrency_max: int = LOCAL_CONCURRENCY
+    can_sort = False
     local_file: LocalFile | None = None
     notations: Notations = NO_NOTATIONS
     may_be_empty = False
@@ -400,8 +411,8 @@ class Source(ABC):
     ) -> Generator[Row, None, None]:
         """Yield the values of `fields` for the rows that match the query.
 
-        The order is unspecified. The caller must close the generator, because it may hold a
-        connection and locks.
+        The stored order must not reach a consumer; see `ordering`. The caller must close the
+        generator, because it may hold a connection and locks.
 
         Args:
             rows_max: The most rows that the caller will use.
@@ -455,6 +466,8 @@ class Source(ABC):
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
     ) -> Generator[Row, None, None]:
         """Like `stream`, without limits and from one consistent state of the table.
+
+        Every source that provides exports in this way implements `Query.sorted_rows_max` here.
 
         Raises:
             QueryRefused: The source cannot provide a consistent state.
@@ -675,13 +688,10 @@ class RowLimiter:
         size = 0
         for row in self._rows:
             size += sum(len(value.encode()) if isinstance(value, str) else 8 for value in row)
-            exceeded = None
             if self.count >= self._rows_max:
-                exceeded = f"more than {self._rows_max} rows match"
-            elif size > self._bytes_max:
-                exceeded = f"more than {self._bytes_max} bytes match"
-            if exceeded is not None:
-                raise QueryRefused(f"{exceeded}; narrow the query, or request an export")
+                raise TooManyRows(self._rows_max)
+            if size > self._bytes_max:
+                raise QueryRefused(f"more than {self._bytes_max} bytes match; {_NARROW_QUERY}")
             self.count += 1
             yield row
 
@@ -703,6 +713,13 @@ def fetch_pages(
         page_rows = max(1, min(2 * page_rows, PAGE_ROWS_MAX, page_rows * PAGE_BYTES // size))
 
 
+def choose_row_limit(query: Query, rows_max: int, *, is_exact: bool) -> int | None:
+    """Return a statement's LIMIT, or None. `is_exact` tells whether it finds only matching rows."""
+    if query.sorted_rows_max is not None:
+        return None if query.sorted_rows_max == UNLIMITED else query.sorted_rows_max
+    return min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
+
+
 def convert_and_filter(
     fields: Sequence[SourceField],
     raw: Iterable[Sequence[object]],
@@ -713,6 +730,7 @@ def convert_and_filter(
     position: Callable[[Sequence[object]], str] | None = None,
     key: Callable[[Sequence[object]], str | None] = lambda _: None,
     collated: Sequence[SourceField] = (),
+    row_limit: int | None = None,
 ) -> Iterator[Row]:
     """Convert raw rows to canonical values, and apply the query's conditions and limit.
 
@@ -720,6 +738,9 @@ def convert_and_filter(
     tagged, so they must not be able to cause an error. Neither can a row outside the row filter:
     its invalid cells are read as null. A row within the row filter whose identifier only resembles
     a requested one fails the lookup, because it may be that person's.
+
+    Which invalid row is stored first must not show either. So a query for all rows, unless they are
+    sorted, reads on after an invalid one, and then fails with the first error in the alphabet.
 
     Args:
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
@@ -731,8 +752,10 @@ def convert_and_filter(
         key: Identifies a row for the operator. The fallback is the row's data subject.
         collated: The subject fields for which the source returns only the rows that its own
             comparison finds. Their cells count as resembling a requested identifier.
+        row_limit: The result of `choose_row_limit`, at which `raw` is cut off.
 
     Raises:
+        TooManyRows: The query needs rows beyond `row_limit`.
         SourceDataError: A value does not match its field's type.
         SourceUnavailable: The deadline has passed.
         QueryRefused: A condition depends on an unspecified time zone.
@@ -745,9 +768,12 @@ def convert_and_filter(
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
-    yielded = 0
+    yielded, number = 0, -1
+    invalid: tuple[CoercionError, int, Sequence[object]] | None = None
     for number, values in enumerate(raw):
         if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
+            if invalid:
+                break
             raise SourceUnavailable(
                 "the query timed out; a narrower one may be faster", cause="timeout"
             )
@@ -766,10 +792,11 @@ def convert_and_filter(
                 )
         except CoercionError as error:
             if not _fails_a_condition(columns, values, row_filter, notations):
-                where = position(values) if position else f"row {number + 1} of the result"
-                row = key(values) or _describe_by_subject(columns, values) or ""
-                kind = AmbiguousSourceData if isinstance(error, AmbiguousValue) else SourceDataError
-                raise kind(f"{error} ({where})", public_detail=str(error), row=row) from None
+                if invalid is None or str(error) < str(invalid[0]):
+                    invalid = error, number, values
+                if query.limit or query.sorted_rows_max:
+                    break
+                continue
             converted = list(map(partial(_convert_or_none, notations), columns, values))
         if not all(matches(converted[index]) for index, matches in matchers):
             continue
@@ -777,6 +804,14 @@ def convert_and_filter(
         yield tuple(converted[: len(fields)])
         if yielded == query.limit:
             return
+    if number + 1 == row_limit and not (invalid and query.limit):
+        raise TooManyRows(number)
+    if invalid:
+        cause, number, values = invalid
+        where = position(values) if position else f"row {number + 1} of the result"
+        row = key(values) or _describe_by_subject(columns, values) or ""
+        kind = AmbiguousSourceData if isinstance(cause, AmbiguousValue) else SourceDataError
+        raise kind(f"{cause} ({where})", public_detail=str(cause), row=row)
 
 
 def _build_naming_test(

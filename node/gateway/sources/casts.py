@@ -140,6 +140,11 @@ def select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
     return f"CAST({column.sql} AS VARCHAR)" if needs_cast else column.sql
 
 
+def list_sort_keys(field: SourceField, value: str) -> list[str]:
+    """Translate `ordering.sort_rows` for a `Cast.value`. The caller must put nulls first."""
+    return [f"TRY_CAST({value} AS DOUBLE)", value] if field.type == "decimal" else [value]
+
+
 def build_match(condition: Condition, cast: Cast) -> str:
     """Translate a condition. It is null if the value is invalid or a missing time zone matters."""
     if condition.tests_null:

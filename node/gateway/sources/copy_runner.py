@@ -1,4 +1,6 @@
-"""Runs DuckDB statements that read from a pipe and write into one, so that no row reaches a disk.
+"""Runs DuckDB statements that read from a pipe and write into one.
+
+No row reaches a disk, unless the caller provides a directory to spill to.
 
 The caller's thread feeds the input, one thread runs the statement and one drains its output. Each
 closes its end of a pipe when it stops for any reason, which releases the others.
@@ -30,13 +32,20 @@ class CopyRunner:
         threads: The number of DuckDB's threads.
         memory_limit: In DuckDB's syntax, such as `192MiB`.
         path: The only file that statements may read.
+        spill_directory: A private directory for the plaintext of rows that exceed the memory.
 
     Attributes:
         input_path: The name under which statements read the `chunks` that `copy` is given.
     """
 
     def __init__(
-        self, check: Callable[[], None], *, threads: int, memory_limit: str, path: str | None
+        self,
+        check: Callable[[], None],
+        *,
+        threads: int,
+        memory_limit: str,
+        path: str | None,
+        spill_directory: str = "",
     ) -> None:
         self._check = check
         self._failed = threading.Event()
@@ -46,7 +55,9 @@ class CopyRunner:
             self.input_path = f"/dev/fd/{self._input_reader.fileno()}"
             self._output_path = f"/dev/fd/{self._output_writer.fileno()}"
             paths = [self.input_path, self._output_path, *([path] if path else [])]
-            self._database = stack.enter_context(_connect(paths, threads, memory_limit))
+            self._database = stack.enter_context(
+                _connect(paths, threads, memory_limit, spill_directory)
+            )
             self._threads = stack.enter_context(ThreadPoolExecutor(2, thread_name_prefix="export"))
             self._resources = stack.pop_all()
 
@@ -69,14 +80,17 @@ class CopyRunner:
         return next(iter(running.result()), None)
 
     def copy(
-        self, select: str, options: str, chunks: Iterable[bytes], write: Callable[[bytes], None]
+        self, select: str, options: str, chunks: Iterable[bytes], write: Callable[[bytes], object]
     ) -> int:
         """Pass the output of `COPY (select) TO ... (options)` to `write`, and return its row count.
+
+        The rows keep their order.
 
         Raises:
             duckdb.Error: The statement failed. Errors of `chunks` and `write` take precedence.
         """
-        statement = f"COPY ({select}) TO '{self._output_path}' ({options}, USE_TMP_FILE false)"
+        options += ", USE_TMP_FILE false, PRESERVE_ORDER true"
+        statement = f"COPY ({select}) TO '{self._output_path}' ({options})"
         running = self._threads.submit(self._execute_and_close, statement)
         draining = self._threads.submit(self._drain, write)
         try:
@@ -110,7 +124,7 @@ class CopyRunner:
                 break
         self._input_writer.close()
 
-    def _drain(self, write: Callable[[bytes], None]) -> None:
+    def _drain(self, write: Callable[[bytes], object]) -> None:
         with self._output_reader as reader:
             while (piece := reader.read(PIECE_BYTES_MAX)) and not self._failed.is_set():
                 write(piece)
@@ -134,14 +148,16 @@ def _open_pipe(stack: ExitStack) -> tuple[BinaryIO, BinaryIO]:
     )
 
 
-def _connect(paths: list[str], threads: int, memory_limit: str) -> duckdb.DuckDBPyConnection:
+def _connect(
+    paths: list[str], threads: int, memory_limit: str, spill_directory: str
+) -> duckdb.DuckDBPyConnection:
     database = duckdb.connect(
         ":memory:",
         config={
             "autoinstall_known_extensions": False,
             "autoload_known_extensions": False,
             "enable_external_file_cache": False,
-            "temp_directory": "",
+            "temp_directory": spill_directory,
             "memory_limit": memory_limit,
             "threads": threads,
             "async_threads": 0,  # DuckDB 2.0 can deadlock after an asynchronous write fails

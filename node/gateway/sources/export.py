@@ -15,18 +15,21 @@ rows of one `stream` are piped to it. Either way, the file has the values that l
 
 import codecs
 import re
+import shutil
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from itertools import chain
+from itertools import chain, islice
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Literal
 
 import duckdb
 
 from contracts.catalogue import Query, QueryRefused, SourceField
 from node.gateway.sources.base import (
+    UNLIMITED,
     Row,
     Source,
     SourceDataError,
@@ -41,18 +44,20 @@ from node.gateway.sources.casts import (
     build_cast,
     build_match,
     can_cast,
+    list_sort_keys,
     widen_float,
 )
-from node.gateway.sources.copy_runner import CopyRunner
+from node.gateway.sources.copy_runner import PIECE_BYTES_MAX, CopyRunner
+from node.gateway.sources.line_sorter import LineSorter
 from node.gateway.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, SnapshotColumn
 
 FileFormat = Literal["parquet", "csv"]
 
 MEMORY_LIMIT = "192MiB"
-"""DuckDB's memory limit for one export. It has no directory to spill to."""
+"""DuckDB's memory limit for one export. Only the rows of a file may spill to disk."""
 
 THREADS = 2
-"""Number of DuckDB's threads for one export. The other cores are left to lookups and consensus."""
+"""Number of DuckDB's threads for a file. The other cores are left to lookups and consensus."""
 
 PARALLEL_COLUMNS_MAX = 32
 """Wider tables get one thread, since each has buffers per column that the limit does not cover."""
@@ -68,6 +73,9 @@ PRECISION_MAX = 38
 
 DEFAULT_SCALE = 18
 """Digits after the point, for decimals whose source neither declares them nor can be scanned."""
+
+SORT_KEYS_MAX, SORT_KEY_BYTES = 8, 256
+"""Wide rows that agree in this many sort keys, or bytes of them, are ordered by their CSV."""
 
 _OPTIONS = {"parquet": "FORMAT parquet, ROW_GROUP_SIZE_BYTES '16MB'", "csv": "FORMAT csv, HEADER"}
 
@@ -133,14 +141,17 @@ def write_export(
     write: Callable[[bytes], None],
     cancelled: threading.Event,
     timeout_s: float,
+    create_spill_directory: Callable[[], TemporaryDirectory[str]] = TemporaryDirectory,
 ) -> int:
-    """Write the rows that match a query as one file, in no particular order. Blocking.
+    """Write the rows that match a query as one file, ordered by their values. Blocking.
 
-    Memory is bounded, nothing is stored on disk, and no thread outlives the call.
+    Memory is bounded, and no thread or temporary file outlives the call.
 
     Args:
-        write: Receives the file in pieces of at most 1 MiB, in order, on another thread. Its
+        write: Receives the file in pieces of at most 1 MiB, in order, on any thread. Its
             errors are propagated. After any error, the caller must discard what was written.
+        create_spill_directory: For sorting a file, which is plaintext on this machine already. Any
+            other source sorts its own rows, and none of them reaches the disk.
 
     Returns:
         The number of rows.
@@ -151,7 +162,7 @@ def write_export(
         SourceUnavailable: The source is down, timed out, or changed while it was read.
         SourceDataError: A value does not fit its field's type.
     """
-    query = replace(query, select_all=True)
+    query = replace(query, select_all=True, sorted_rows_max=UNLIMITED)
     required = required_fields(fields, query)
     deadline_s = time.monotonic() + timeout_s
 
@@ -169,22 +180,21 @@ def write_export(
         return runner.copy(select, _OPTIONS[file_format], plan.chunks, write)
 
     check()
-    threads = THREADS if len(required) <= PARALLEL_COLUMNS_MAX else 1
     try:
         with (
             source.cancel_on(cancelled),
             source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s) as snapshot,
             _translate_errors(source.name, required),
-            CopyRunner(
-                check, threads=threads, memory_limit=MEMORY_LIMIT, path=_get_path(snapshot)
-            ) as runner,
         ):
-            if snapshot is None or not _is_supported(snapshot, required):
+            if isinstance(snapshot, FileSnapshot) and _is_supported(snapshot, required):
+                with create_spill_directory() as directory:
+                    export = _FileExport(snapshot, file_format, directory, check)
+                    return export.write(fields, query, write)
+            with CopyRunner(check, threads=1, memory_limit=MEMORY_LIMIT, path=None) as runner:
+                if isinstance(snapshot, CsvSnapshot) and _is_supported(snapshot, required):
+                    return run(runner, _plan_bulk(snapshot, fields, query, runner.input_path))
                 with _open_stream(stream, fields, file_format, runner.input_path, check) as plan:
                     return run(runner, plan)
-            if isinstance(snapshot, CsvSnapshot):
-                return run(runner, _plan_bulk(snapshot, fields, query, runner.input_path))
-            return run(runner, _plan_file(snapshot, fields, query, runner, file_format))
     except SourceUnavailable:
         check()  # the cause may be an interrupt
         raise
@@ -195,8 +205,116 @@ def write_export(
         ) from None
 
 
-def _get_path(snapshot: Snapshot | None) -> str | None:
-    return snapshot.path if isinstance(snapshot, FileSnapshot) else None
+class _FileExport:
+    """Sorts a file, using a private directory for what exceeds the memory limit."""
+
+    def __init__(
+        self,
+        snapshot: FileSnapshot,
+        file_format: FileFormat,
+        directory: str,
+        check: Callable[[], None],
+    ) -> None:
+        self._snapshot, self._directory, self._check_cancelled = snapshot, directory, check
+        self._format: FileFormat = file_format
+        # The ledger may share the disk, and a node stops if it cannot write a block.
+        self._free_bytes_min = shutil.disk_usage(directory).free // 2
+
+    def write(
+        self, fields: Sequence[SourceField], query: Query, write: Callable[[bytes], None]
+    ) -> int:
+        """See `write_export`. DuckDB sorts fastest, but runs out of memory on many wide rows."""
+        threads = THREADS if len(self._snapshot.columns) <= PARALLEL_COLUMNS_MAX else 1
+        with self._open_runner(threads) as runner, TemporaryFile(dir=self._directory) as output:
+            plan = _plan_file(self._snapshot, fields, query, runner, self._format)
+            order = ", ".join(f"{key} NULLS FIRST" for key in _list_keys(plan, self._format))
+            select = f"{_build_select(plan, self._format)} ORDER BY {order}"
+            with suppress(duckdb.OutOfMemoryException), self._report_first_column(plan):
+                count = runner.copy(select, _OPTIONS[self._format], (), output.write)
+                output.seek(0)
+                while piece := output.read(PIECE_BYTES_MAX):
+                    self._check()
+                    write(piece)
+                return count
+        with closing(LineSorter(self._directory)) as sorter:
+            with self._open_runner() as runner, self._report_first_column(plan):
+                select = _build_lines(plan, self._format)
+                runner.copy(select, "FORMAT csv, HEADER false", (), sorter.write)
+            with self._open_runner() as runner:
+                select = _read_lines(plan, self._format, runner.input_path)
+                return runner.copy(select, _OPTIONS[self._format], sorter.merge(), write)
+
+    def _open_runner(self, threads: int = 1) -> CopyRunner:
+        return CopyRunner(
+            self._check,
+            threads=threads,
+            memory_limit=MEMORY_LIMIT,
+            path=self._snapshot.path,
+            spill_directory=self._directory,
+        )
+
+    def _check(self) -> None:
+        self._check_cancelled()
+        if shutil.disk_usage(self._directory).free < self._free_bytes_min:
+            detail = "the provider's node has too little disk space to sort the export"
+            error = SourceUnavailable(detail, public_detail=detail)
+            error.operator_remedy = "Free disk space, or move node.spool to a larger disk."
+            raise error
+
+    @contextmanager
+    def _report_first_column(self, plan: _Plan) -> Iterator[None]:
+        """Blame the first invalid column, so as not to show which invalid row is stored first."""
+        try:
+            yield
+        except duckdb.InvalidInputException:
+            with self._open_runner() as runner:
+                for column in plan.columns:
+                    select = _build_select(replace(plan, columns=[column]), self._format)
+                    runner.fetch_row(f"SELECT max(COLUMNS(*)) FROM ({select})")
+            raise
+
+
+def _list_keys(plan: _Plan, file_format: FileFormat) -> Iterator[str]:
+    """Yield the sort keys for the query of `_build_select`."""
+    for index, column in enumerate(plan.columns):
+        yield from list_sort_keys(column.field, f"checked.v{index}")
+        if _get_output_type(column, file_format) == "DOUBLE":
+            yield f"signbit(checked.v{index})"  # -0 equals 0
+
+
+def _build_lines(plan: _Plan, file_format: FileFormat) -> str:
+    """Build a query whose rows are single lines of CSV, and in order if sorted bytewise."""
+    first_keys = islice(_list_keys(plan, file_format), SORT_KEYS_MAX)
+    keys = ", ".join(f"{key}, 'ASC NULLS FIRST'" for key in first_keys)
+    select = _build_select(plan, file_format, f'create_sort_key({keys}) AS "sort key"')
+    cells = [f'hex("sort key"[:{SORT_KEY_BYTES}])']
+    for column in plan.columns:
+        cell = f'"{column.field.name}"'
+        if column.field.type == "text":
+            cell = f"replace(replace({cell}, '%', '%25'), chr(10), '%0A')"
+        elif _get_output_type(column, file_format) == "DOUBLE":  # the cast misprints some
+            cell = f"to_json({cell})"
+        cells.append(cell)
+    return f"SELECT {', '.join(cells)} FROM ({select})"
+
+
+def _read_lines(plan: _Plan, file_format: FileFormat, path: str) -> str:
+    """Build a query that turns the rows of `_build_lines` into those of `_build_select`."""
+    outputs = []
+    for index, column in enumerate(plan.columns, start=1):
+        cell = f"c{index}::{_get_output_type(column, file_format)}"
+        if column.field.type == "text":
+            cell = f"replace(replace({cell}, '%0A', chr(10)), '%25', '%')"
+        outputs.append(f'{cell} AS "{column.field.name}"')
+    return f"SELECT {', '.join(outputs)} FROM {_read_pipe(path, ['VARCHAR'] * (len(outputs) + 1))}"
+
+
+def _get_output_type(column: _Column, file_format: FileFormat) -> str:
+    if file_format == "csv":
+        return "VARCHAR"
+    if column.field.type == "decimal":
+        return column.decimal_type
+    return TIMESTAMPTZ if column.has_zone else _VALUE_TYPES.get(column.field.type, "VARCHAR")
 
 
 def _is_supported(snapshot: Snapshot, fields: Sequence[SourceField]) -> bool:
@@ -426,9 +544,9 @@ def _build_filter(query: Query, casts: Mapping[str, Cast]) -> str:
     return f"coalesce({' AND '.join(matches)}, CASE {' '.join(errors)} END)"
 
 
-def _build_select(plan: _Plan, file_format: FileFormat) -> str:
+def _build_select(plan: _Plan, file_format: FileFormat, *more_outputs: str) -> str:
     """Build a query whose inner part validates the values, and whose outer part formats them."""
-    inner, outer = [], []
+    inner, outer = [], [*more_outputs]
     for index, column in enumerate(plan.columns):
         field, cast = column.field, column.cast
         value, output = cast.value, f"v{index}"
@@ -446,7 +564,7 @@ def _build_select(plan: _Plan, file_format: FileFormat) -> str:
         invalid = f"if({cast.is_null}, NULL, {_fail('invalid', field)})"
         inner.append(f"coalesce({value}, {invalid}) AS v{index}")
         outer.append(f'{output} AS "{field.name}"')
-    return f"SELECT {', '.join(outer)} FROM (SELECT {', '.join(inner)} FROM {plan.rows})"
+    return f"SELECT {', '.join(outer)} FROM (SELECT {', '.join(inner)} FROM {plan.rows}) checked"
 
 
 def _format_decimal(column: _Column, value: str) -> str:

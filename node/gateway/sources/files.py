@@ -3,8 +3,7 @@
 Parquet is read in place. Any other format is parsed once per edition (`editions`), and kept in
 memory. No edition is served before `file_checks` has examined it. Conditions are pushed down to
 DuckDB, with extensions and other file access disabled, and `convert_and_filter` evaluates them
-again. Rows are returned in file order. Errors give the location of a problem, but never the file's
-content.
+again. Errors give the location of a problem, but never the file's content.
 """
 
 from __future__ import annotations
@@ -44,13 +43,20 @@ from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
+    choose_row_limit,
     convert_and_filter,
     fetch_pages,
     find_column,
     get_codec,
     required_fields,
 )
-from node.gateway.sources.casts import build_cast, build_match, can_cast, select_losslessly
+from node.gateway.sources.casts import (
+    build_cast,
+    build_match,
+    can_cast,
+    list_sort_keys,
+    select_losslessly,
+)
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
@@ -139,6 +145,8 @@ class FileSource(Source):
         ValueError: `rows` is not a path to one value.
     """
 
+    can_sort = True
+
     def __init__(
         self,
         name: str,
@@ -202,7 +210,7 @@ class FileSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """Yield the matching rows in file order."""
+        """Yield the matching rows, in file order unless the query has them sorted."""
         with self._open(timeout_s) as file:
             required = required_fields(fields, query)
             findings = self._check_edition(file, required, query)
@@ -224,9 +232,13 @@ class FileSource(Source):
             selected = [select_losslessly(field, columns[field.name]) for field in required]
             outputs = ", ".join([*selected, "number"])
             statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
-            if all(each and each.is_exact and not self.notations.null_values for each in clauses):
+            if query.sorted_rows_max:
+                keys = (_build_order(field, columns[field.name]) for field in required)
+                statement += f" ORDER BY {', '.join(keys)}"
+            is_exact = all(c and c.is_exact and not self.notations.null_values for c in clauses)
+            if limit := choose_row_limit(query, rows_max, is_exact=is_exact):
                 statement += " LIMIT ?"
-                values.append(min(query.limit or rows_max + 1, rows_max + 1))
+                values.append(limit)
             with _connect(file, timeout_s) as connection:
                 deadline_s = time.monotonic() + timeout_s
                 rows = self._iter_rows(connection.execute(statement, values), file)
@@ -240,6 +252,7 @@ class FileSource(Source):
                     deadline_s=deadline_s,
                     notations=findings.notations,
                     position=lambda row: file.table.describe_position(row[-1]),
+                    row_limit=limit,
                 )
 
     @contextmanager
@@ -648,6 +661,15 @@ def _read_write_state(handle: FileHandle) -> tuple[int, int]:
 def _mark_faulty_cells(faulty: Sequence[set[str | None]], row: Sequence[object]) -> list[object]:
     cells = zip(row, faulty, strict=False)
     return [*(_FaultyCell(cell) if cell in texts else cell for cell, texts in cells), row[-1]]
+
+
+def _build_order(field: SourceField, column: SnapshotColumn) -> str:
+    """Order by a field's value, and then by its cell, which tells invalid values apart."""
+    keys = [f"CAST({column.sql} AS VARCHAR)"]
+    if can_cast(field, column):
+        cast = build_cast(field, column, null_values=column.null_values)
+        keys = list_sort_keys(field, cast.value) + keys
+    return ", ".join(f"{key} NULLS FIRST" for key in keys)
 
 
 def _push_down(condition: Condition, column: SnapshotColumn, notations: Notations) -> Clause | None:

@@ -40,6 +40,7 @@ from node.gateway.sources import (
     sql_columns,
     sql_emptiness,
     sql_errors,
+    sql_ordering,
     sql_statements,
 )
 from node.gateway.sources.base import (
@@ -56,6 +57,7 @@ from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
+    choose_row_limit,
     convert_and_filter,
     describe_row,
     find_column,
@@ -94,7 +96,7 @@ _Item = TypeVar("_Item")
 _Subjects = tuple[SubjectColumn, ...] | None
 """The columns of which a table needs one filled, or None if it may be empty."""
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool, _Subjects]
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool, bool, _Subjects]
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +124,8 @@ class _Statement:
 
 class SqlSource(Source):
     """A table or view in a SQL database."""
+
+    can_sort = True
 
     def __init__(
         self,
@@ -197,7 +201,7 @@ class SqlSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """Yield the matching rows in the database's order."""
+        """Yield the matching rows, in the database's order unless the query has them sorted."""
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         required = required_fields(fields, query)
@@ -208,11 +212,11 @@ class SqlSource(Source):
         is_exact = len(predicates) == len(query.conditions) and all(p.is_exact for p in predicates)
         if predicates and self.notations.null_values:
             is_exact = False  # the database also counts the placeholders that match
-        limit = min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
+        limit = choose_row_limit(query, rows_max, is_exact=is_exact)
 
         named = [each.field for each in naming_conditions(query)]
         subjects = self._list_subjects(table, named or (*query.published, *required))
-        read = partial(self._read, table, predicates, limit)
+        read = partial(self._read, table, predicates, limit, is_sorted=bool(query.sorted_rows_max))
         with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
             yield from convert_and_filter(
                 fields,
@@ -221,6 +225,7 @@ class SqlSource(Source):
                 deadline_s=deadline_s,
                 notations=self.notations,
                 collated=self._list_collated(table, by_field, predicates, query),
+                row_limit=limit,
                 key=lambda row: _describe_by_key(
                     row, names, primary_key, read, deadline_s=deadline_s
                 ),
@@ -232,7 +237,7 @@ class SqlSource(Source):
     ) -> Iterator[CsvSnapshot | None]:
         """Provide the output of PostgreSQL's COPY, or None to have the export use `stream`.
 
-        Either way, the export is a single statement, which reads one snapshot.
+        Either way, the export is a single statement, which reads one snapshot and sorts it.
         """
         table = self._get_table(refresh=True)
         required = required_fields(fields, query)
@@ -252,7 +257,7 @@ class SqlSource(Source):
         names = tuple(by_field.values())
 
         def run(timeout_s: float, subjects: _Subjects) -> closing[Generator[bytes, None, None]]:
-            select = self._bind(table, names, predicates, None, timeout_s, subjects)
+            select = self._bind(table, names, predicates, None, timeout_s, subjects, is_sorted=True)
             return closing(self._copy(select))
 
         def read_chunks() -> Generator[bytes, None, None]:
@@ -565,9 +570,13 @@ class SqlSource(Source):
         names: tuple[str, ...],
         timeout_s: float,
         subjects: _Subjects = None,
+        *,
+        is_sorted: bool,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide the given columns of the rows that satisfy the predicates."""
-        select = self._bind(table, names, predicates, limit, timeout_s, subjects)
+        select = self._bind(
+            table, names, predicates, limit, timeout_s, subjects, is_sorted=is_sorted
+        )
         with self._translate_errors(), self._driver.execute(select) as rows:
             if subjects is not None:
                 rows = sql_emptiness.check_rows(self.name, self._dialect, rows)
@@ -597,10 +606,14 @@ class SqlSource(Source):
         limit: int | None,
         timeout_s: float,
         subjects: _Subjects = None,
+        *,
+        is_sorted: bool = False,
     ) -> Select:
         has_literals = sql_statements.needs_literals(self._dialect, predicates)
         get_statement = self._build_statement if has_literals else self._get_statement
-        statement = get_statement(table, names, predicates, subjects, is_limited=limit is not None)
+        statement = get_statement(
+            table, names, predicates, subjects, is_limited=limit is not None, is_sorted=is_sorted
+        )
         return Select(
             statement.text,
             statement.bind([] if has_literals else predicates, limit),
@@ -618,19 +631,21 @@ class SqlSource(Source):
         subjects: _Subjects,
         *,
         is_limited: bool,
+        is_sorted: bool,
     ) -> _Statement:
         """Return the cached statement for queries of this shape. See `build_select`."""
         shape = (
             names,
             tuple((each.column, each.operator, len(each.values)) for each in predicates),
             is_limited,
+            is_sorted,
             subjects,
         )
         with self._cache_lock:
             statement = self._statements.get(shape)
             if statement is None:
                 statement = self._statements[shape] = self._build_statement(
-                    table, names, predicates, subjects, is_limited=is_limited
+                    table, names, predicates, subjects, is_limited=is_limited, is_sorted=is_sorted
                 )
         return statement
 
@@ -642,14 +657,17 @@ class SqlSource(Source):
         subjects: _Subjects,
         *,
         is_limited: bool,
+        is_sorted: bool,
     ) -> _Statement:
         dialect, clause = self._dialect, self._table_clause(table.kinds)
         select: Any = sql_statements.build_select(dialect, clause, names, table.kinds, predicates)
         if subjects is not None:
             select = sql_emptiness.add_test(
-                dialect, select, clause, table, subjects, is_limited=is_limited
+                dialect, select, clause, table, subjects, is_limited=is_limited and not is_sorted
             )
-        elif is_limited:
+        if is_sorted:
+            select = sql_ordering.order_rows(dialect, select, table, names)
+        if is_limited and (is_sorted or subjects is None):
             select = sql_statements.limit_rows(dialect, select)
         locking_text = self._compile(self._select_nothing()).text if table.is_plain else None
         return replace(self._compile(select), locking_text=locking_text)

@@ -58,8 +58,9 @@ def add_test(
         return limit_rows(dialect, select) if is_limited else select
     if tests:
         probe = probe.where(sqlalchemy.or_(*tests.values()))
-    nulls = [sqlalchemy.null().label(None) for _ in select.selected_columns]
-    marker = sqlalchemy.select(*nulls, literal_column("1")).where(~probe.exists())
+    nulls = [sqlalchemy.null().label(f"c{index}") for index in range(len(select.selected_columns))]
+    marker = sqlalchemy.select(*nulls, literal_column("1").label("is_marker"))
+    marker = marker.where(~probe.exists())
     can_limit_union = dialect in ("sqlite", "mysql")
     if is_limited and not can_limit_union:
         select = sqlalchemy.select(limit_rows(dialect, select).subquery("found"))

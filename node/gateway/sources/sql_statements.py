@@ -502,7 +502,7 @@ def cast_operand(dialect: str, bind: Any, kind: ColumnKind) -> Any:
     return sqlalchemy.cast(bind, types.BIGINT) if kind == "integer" else bind
 
 
-def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
+def binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
     """Return the column as a string with binary collation."""
     if dialect == "postgresql":
         return sqlalchemy.func.concat(column).collate("C")
@@ -537,7 +537,7 @@ def _where_clause(
         left = sqlalchemy.func.rtrim(column)  # an unknown database may compare the padding
     operator = predicate_operator.removeprefix("text ").removesuffix("+")
     if predicate_operator.startswith("text "):
-        left = _binary_collated(dialect, left, kind)
+        left = binary_collated(dialect, left, kind)
     if operator == "between":
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
@@ -576,7 +576,7 @@ def _has_non_ascii(dialect: str, column: Any) -> Any:
     """Build a clause for values that contain non-ASCII characters."""
     if dialect == "postgresql":
         pattern: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")
-        return _binary_collated(dialect, column, "text").op("~")(pattern)
+        return binary_collated(dialect, column, "text").op("~")(pattern)
     if dialect == "sqlite":
         nul_offset = sqlalchemy.func.instr(column, sqlalchemy.literal_column("char(0)"))
         matches = column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))

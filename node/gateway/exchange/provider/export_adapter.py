@@ -66,6 +66,7 @@ class ExportAdapter(Adapter):
             write=writer.write,
             cancelled=self._cancelled,
             timeout_s=self.timeout_s,
+            create_spill_directory=result.create_spill_directory,
         )
         writer.finish()
         if self._guard is not None:

@@ -18,6 +18,7 @@ from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from node.gateway.exchange.spool import SpooledResult, encode_chunks
 from node.gateway.sources.base import RowLimiter, Source, SourceDataError
 from node.gateway.sources.nested_values import is_nested
+from node.gateway.sources.ordering import read_in_order
 from node.system import tracing
 
 SHORT_QUERY_SUBJECTS_MAX = 16
@@ -28,7 +29,7 @@ ACCESS_LOG_TIMEOUT_S = 20.0
 
 
 class QueryAdapter(Adapter):
-    """Streams rows from a source into chunks, so that the result is never fully in memory.
+    """Reads rows from a source, orders them by their values, and cuts them into chunks.
 
     Args:
         row_filter: The conditions of the grant, which apply in addition to the query.
@@ -81,27 +82,19 @@ class QueryAdapter(Adapter):
     def fetch(self, result: SpooledResult) -> int:
         """Spool the rows, collect their subjects, and return the number of rows. Blocking."""
         collector = self._collector
-        limits = self._limits
-        limit_rows = partial(
-            RowLimiter, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max
-        )
         self._check_similar_cells()
         if not collector.may_find_others:
-            with closing(self._stream(self._query, self._row_filter)) as rows:
-                released = limit_rows(rows)
-                self._write_chunks(collector.collect(released), result)
+            rows = list(collector.collect(self._read(self._query, self._row_filter)))
         else:
             conditions = self.source.select_lookup_conditions(self._filtered_query)
             widened = replace(self._query, conditions=conditions, limit=None)
-            with closing(self._stream(widened, ())) as rows:
-                scanned = iter(limit_rows(collector.collect(rows)))
-                released = limit_rows(collector.narrow(scanned, self._filtered_query))
-                self._write_chunks(released, result)
-                for _ in scanned:  # the rows beyond the query's limit have subjects too
-                    pass
+            # The rows beyond the query's limit have subjects too.
+            scanned = list(collector.collect(self._read(widened, ())))
+            rows = list(collector.narrow(scanned, self._filtered_query))
+        self._write_chunks(rows, result)
         if self._guard is not None:
             self._guard.check_watched()
-        return released.count
+        return len(rows)
 
     def _check_similar_cells(self) -> None:
         """Fail a lookup if a row within the row filter may be a named person's.
@@ -112,20 +105,37 @@ class QueryAdapter(Adapter):
         for condition in naming_conditions(self._query):
             if self.source.has_similar_cells(condition):
                 query = replace(self._query, conditions=(condition,), limit=None)
-                with closing(self._stream(query, self._row_filter, [condition.field])) as rows:
+                rows = self._stream([condition.field], self._row_filter, query, self.timeout_s)
+                with closing(rows):
                     deque(rows, maxlen=0)
 
+    def _read(self, query: Query, row_filter: tuple[Condition, ...]) -> list[Row]:
+        columns = self._collector.columns
+        return read_in_order(
+            partial(self._stream, columns, row_filter),
+            columns,
+            query,
+            can_sort=self.source.can_sort,
+            rows_max=self._limits.result_rows_max,
+            bytes_max=self._limits.result_bytes_max,
+            timeout_s=self.timeout_s,
+        )
+
     def _stream(
-        self, query: Query, row_filter: tuple[Condition, ...], fields: Sequence[SourceField] = ()
+        self,
+        fields: Sequence[SourceField],
+        row_filter: tuple[Condition, ...],
+        query: Query,
+        timeout_s: float,
     ) -> Generator[Row, None, None]:
         return stream_filtered(
             self.source,
             row_filter,
-            fields=fields or self._collector.columns,
+            fields=fields,
             query=query,
             rows_max=self._limits.result_rows_max,
             bytes_max=self._limits.result_bytes_max,
-            timeout_s=self.timeout_s,
+            timeout_s=timeout_s,
         )
 
     def _check_scalar_fields(self, row: Row) -> Row:
@@ -161,6 +171,15 @@ class AccessLogAdapter(QueryAdapter):
     def _get_timeout_s(self, limits: LimitsSection) -> float:
         del limits
         return ACCESS_LOG_TIMEOUT_S
+
+    def _read(self, query: Query, row_filter: tuple[Condition, ...]) -> list[Row]:
+        """Keep the order of the rows, which are the consecutive parts of one document."""
+        limits = self._limits
+        rows = self._stream(self._collector.columns, row_filter, query, self.timeout_s)
+        with closing(rows):
+            return list(
+                RowLimiter(rows, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max)
+            )
 
     def cancel(self) -> None:
         """Stop computing proofs. Thread-safe."""
