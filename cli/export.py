@@ -1,10 +1,13 @@
 """`concordat exchange export`: copy a dataset into a Parquet or CSV file."""
 
+import csv
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import asdict
+from contextlib import contextmanager, nullcontext
+from dataclasses import asdict, replace
+from itertools import islice
 from pathlib import Path
-from typing import Literal
+from tempfile import TemporaryDirectory
 
 import click
 from rich.filesize import decimal
@@ -19,6 +22,7 @@ from rich.progress import (
 
 from cli.client import connect, node_options
 from cli.output import (
+    CommandError,
     Output,
     collapse_whitespace,
     console,
@@ -29,10 +33,14 @@ from cli.python_client import connect_python_client
 from cli.terms import parse_dataset_or_id, resolve_exchange_purpose
 from common.click_types import ExistingFile
 from common.client import concordat_client
-from contracts.catalogue import INTEGER
+from common.csv_text import has_formula
+from contracts.catalogue import INTEGER, FileFormat
 from contracts.text_formatting import format_count
 
-FORMATS = ("parquet", "csv")
+FORMATS: dict[str, FileFormat] = {"parquet": "parquet", "csv": "csv"}
+
+CHECKED_ROWS = 1_000
+"""Number of rows that are searched for formulas at once."""
 
 STAGE_LABELS = {
     "preparing": "Provider reads its source",
@@ -60,8 +68,13 @@ STAGE_LABELS = {
 @click.option("--field", "names", multiple=True, help="Export only this field of the grant.")
 @click.option(
     "--file-format",
-    type=click.Choice(FORMATS),
+    type=click.Choice(list(FORMATS)),
     help="The file format. Defaults to the extension of the output file.",
+)
+@click.option(
+    "--allow-formulas",
+    is_flag=True,
+    help="Save a CSV file even if a spreadsheet would run one of its cells as a formula.",
 )
 @click.option("--since", help="Export only rows whose change column is at least this value.")
 @click.option(
@@ -79,7 +92,8 @@ def export(
     case: str,
     actor: str | None,
     names: tuple[str, ...],
-    file_format: Literal["parquet", "csv"] | None,
+    file_format: FileFormat | None,
+    allow_formulas: bool,
     since: str | None,
     genesis: Path | None,
     output: Output,
@@ -90,7 +104,8 @@ def export(
 
     One certified receipt covers the whole export. The file is one consistent snapshot of the
     source. It appears only once it is complete and verified; after an error, an existing file is
-    unchanged. A broken download is resumed.
+    unchanged. A broken download is resumed. A CSV file with a cell that a spreadsheet would run as
+    a formula is saved only if you confirm it.
 
     \b
     concordat exchange export registry/residents -o residents.parquet \\
@@ -98,25 +113,75 @@ def export(
     concordat exchange export registry/residents -o changes.csv --case N-2 \\
         --since 2027-01-31
     """
-    if file_format is None and path.suffix.lower().removeprefix(".") not in FORMATS:
+    chosen_format = file_format or FORMATS.get(path.suffix.lower().removeprefix("."))
+    if chosen_format is None:
         raise click.UsageError(f"{path} does not end in .parquet or .csv: specify --file-format")
     if purpose:
         purpose = resolve_exchange_purpose(connect(url, token), dataset, purpose)
-    with connect_python_client(url, token, genesis) as client, _progress_bar() as progress:
+    is_checked = chosen_format == "csv" and not allow_formulas
+    with (
+        connect_python_client(url, token, genesis) as client,
+        _save_unless_formulas(path) if is_checked else nullcontext(path) as download_path,
+        _progress_bar() as progress,
+    ):
         result = client.export(
             dataset,
-            path,
+            download_path,
             purpose=purpose or None,
             case=case,
             fields=list(names) or None,
-            format=file_format,
+            format=chosen_format,
             since=int(since) if since and INTEGER.fullmatch(since) else since,
             actor=actor,
             progress=progress,
         )
+    result = replace(result, path=path)
     output.result(asdict(result), lambda: _print_result(result))
     for warning in result.warnings:
         error_console.print(f"warning: {collapse_whitespace(warning)}")
+
+
+@contextmanager
+def _save_unless_formulas(path: Path) -> Iterator[Path]:
+    """Yield a temporary path for a CSV file, and save that file as `path` once it is checked."""
+    with (
+        concordat_client.downloads.Download(path) as saved,
+        TemporaryDirectory(prefix=".concordat-", dir=path.resolve().parent) as directory,
+    ):
+        yield (unchecked := Path(directory, "export.part"))
+        if location := _locate_formula(unchecked):
+            _confirm_formulas(path, location)
+        with unchecked.open("rb") as file:
+            while piece := file.read(concordat_client.downloads.FILE_CHUNK_BYTES):
+                saved.write(piece)
+        saved.commit()
+
+
+def _locate_formula(path: Path) -> str | None:
+    """Describe where a CSV file's first formula is. The headings are row 1, as in a spreadsheet."""
+    csv.field_size_limit(sys.maxsize)
+    with path.open(encoding="utf-8-sig", errors="replace", newline="") as file:
+        reader, first_number = csv.reader(file), 1
+        while rows := list(islice(reader, CHECKED_ROWS)):
+            if has_formula(rows):
+                index, row = next(each for each in enumerate(rows) if has_formula([each[1]]))
+                column = next(n for n in range(1, len(row) + 1) if has_formula([row[:n]]))
+                return f"row {first_number + index}, column {column}"
+            first_number += len(rows)
+    return None
+
+
+def _confirm_formulas(path: Path, location: str) -> None:
+    """Raise CommandError unless a person wants the file, which spares them a second exchange."""
+    problem = f"a spreadsheet would run the cell in {location} as a formula"
+    if sys.stdin.isatty() and error_console.is_terminal:
+        error_console.print(f"warning: {problem}")
+        if click.confirm("Save the file anyway, for programs to read?", err=True):
+            return
+    raise CommandError(
+        f"{path} was not saved: {problem}",
+        "Export to a Parquet file. If only programs will read the CSV file, pass --allow-formulas.",
+    )
 
 
 def _print_result(result: concordat_client.ExportResult) -> None:

@@ -4,16 +4,26 @@ A spreadsheet in a European locale splits a line at semicolons, and some split i
 ignores the quotes around a cell, so each semicolon, tab or line break in the text can start a cell
 of its own. Each of these parts is therefore escaped like a whole cell.
 
-Dataset exports are for programs and keep every value unchanged. They do not use this module.
+Dataset exports are for programs and keep every value unchanged. `has_formula` only examines them.
 """
 
 import csv
 import io
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 _PART = re.compile(r"[^;\t\r\n]+")
-_FORMULA = re.compile(r'[\s\x00-\x1f"]*[-=+@\uff0d\uff1d\uff0b\uff20]')
+_IGNORED, _SIGN = r'[\s\x00-\x1f"]*+', r"[-=+@\uff0d\uff1d\uff0b\uff20]"
+_FORMULA = re.compile(_IGNORED + _SIGN)
+_HARMLESS = (
+    r"[-+] ?[$€£¥]?[\d.,' ]*+(?:e[-+]?\d++)? ?[%$€£¥]?"  # a number, or a sign alone
+    r"|[+\uff0b][\d\s()./-]++(?:(?:x|ext\.?) ?\d++)?"  # a telephone number
+    r"|-++"
+)
+_LIVE_PART = re.compile(rf";{_IGNORED}(?={_SIGN})(?!(?:{_HARMLESS})\s*+(?:;|$))", re.IGNORECASE)
+_JOINED_CALL = re.compile(r";[-+][^;,]*+,\d[^;]*?[^\W\d][(|]")
+"""A line that is not split at commas, in which the cells -1 and 2+f() read as -1,2+f()."""
+
 _LOSSY_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[eE]\d+")
 """Strings that Excel reads as numbers, and then rounds or strips of leading zeros."""
 
@@ -32,6 +42,22 @@ def format_csv_row(values: Iterable[object]) -> str:
     line = io.StringIO()
     csv.writer(line).writerow(cells)
     return line.getvalue()
+
+
+def has_formula(rows: Sequence[Sequence[str]]) -> bool:
+    """Return whether a spreadsheet would run any of these cells if they were saved unchanged.
+
+    Signed numbers and telephone numbers are no formulas. Many rows at once are much faster.
+    """
+    return bool(
+        _LIVE_PART.search(_join_parts(map(";".join, rows)))
+        or _JOINED_CALL.search(_join_parts(map(",".join, rows)))
+    )
+
+
+def _join_parts(lines: Iterable[str]) -> str:
+    """Return one string in which each `_PART` follows a semicolon."""
+    return f";{';'.join(lines)}".replace("\t", ";").replace("\r", ";").replace("\n", ";")
 
 
 def _format_cell(value: object) -> str:

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from common.csv_text import format_csv_row
+from common.csv_text import format_csv_row, has_formula
 
 
 def read_cells(text: str, delimiter: str) -> list[str]:
@@ -31,3 +31,29 @@ def test_no_cell_is_a_formula_at_any_delimiter(delimiter: str) -> None:
 def test_harmless_values_are_unchanged() -> None:
     values = ["a; b", "a=b", 'say "a"', "one\r\ntwo", "2027-01-31", "住建局", -1, -0.5]
     assert read_cells(format_csv_row(values), ",") == list(map(str, values))
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        *("=1+1", "+1+1", "-2+3", "@SUM(A1)", "-A1", "+cmd|' /C calc'!A0", "-1,2+f()", "＝1"),
+        *(" =1", "\t=1", "\r=1", "\0=1", '"=1', "a;=1", "a\n@f()", "-1\n=1", "+49 30 1+f()"),
+    ],
+)
+def test_formula_is_found(cell: str) -> None:
+    assert has_formula([["a", "b"], ["a", cell]]) and has_formula([[cell, "a"]])
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        *("-12", "-0.50", "-1.234,50", "-1e-5", "+5", "-3.5%", "-$4", "-", "--", "", "a=b"),
+        *("+49 30 1234567", "+1 (555) 123-4567 ext. 8", "+86-10-1234; +86-10-5678", "a@b.example"),
+    ],
+)
+def test_numbers_and_telephone_numbers_are_no_formulas(cell: str) -> None:
+    assert not has_formula([[cell, "Ada (Smith)", cell], [cell, "2024-01-31", "Ada"]])
+
+
+def test_cells_that_a_spreadsheet_joins_into_a_formula_are_found() -> None:
+    assert has_formula([["-1", "2+f()"]]) and not has_formula([["a", "2+f()"]])
