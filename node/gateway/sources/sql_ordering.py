@@ -57,7 +57,7 @@ def _list_keys(dialect: str, column: Any, kind: ColumnKind, native: str) -> list
 
 
 def _list_text_keys(dialect: str, column: Any, kind: ColumnKind) -> list[Any]:
-    length = literal_column(str(PREFIX_LENGTH))
+    length: Any = literal_column(str(PREFIX_LENGTH))
     match dialect:
         case "postgresql" if kind == "other":  # null is printed as an empty string
             return [binary_collated(dialect, column, kind), column.is_not(None)]

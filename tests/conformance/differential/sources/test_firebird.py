@@ -100,6 +100,16 @@ def test_values_arrive(register: Register) -> None:
     assert len(first.rows) == 2
 
 
+def test_rows_are_sorted_by_value_before_a_limit(register: Register) -> None:
+    source, _ = register
+    [note] = [field for field in FIELDS if field.name == "note"]  # a large object
+    query = Query(limit=2, sorted_rows_max=2)
+    first = source.read(
+        fields=[note, *FIELDS[:2]], query=query, rows_max=9, bytes_max=99, timeout_s=30
+    )
+    assert {row[0] for row in first.rows} == {"a", "a\r\nb"}
+
+
 @pytest.mark.parametrize(
     ("name", "operand"),
     [

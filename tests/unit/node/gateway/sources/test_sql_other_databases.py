@@ -104,6 +104,28 @@ def test_oracle_real_is_not_rounded(connect: Connect) -> None:
     assert "debts.amount + 0" in server.text, "the driver reads only a computed number exactly"
 
 
+@pytest.mark.parametrize(
+    ("scheme", "declared", "pattern"),
+    [
+        (
+            "mssql+pyodbc",
+            types.TEXT(),
+            r"^SELECT TOP .* ORDER BY .*NVARCHAR\(max\).*BIN2.*datalength",
+        ),
+        ("oracle+oracledb", types.VARCHAR(9), r"ORDER BY nlssort.* standard_hash.* FETCH FIRST"),
+        ("oracle+oracledb", types.CLOB(), r"ORDER BY nlssort\(dbms_lob.substr.* FETCH FIRST"),
+    ],
+)
+def test_text_is_sorted_without_its_collation_before_the_limit(
+    connect: Connect, scheme: str, declared: Any, pattern: str
+) -> None:
+    source, server = connect(scheme, declared)
+    query = Query(limit=1, sorted_rows_max=2)
+    with suppress(SourceUnavailable, SourceDataError):  # SQLite lacks these functions
+        source.read(fields=[CODE], query=query, rows_max=9, bytes_max=999, timeout_s=30)
+    assert re.search(pattern, " ".join(server.text.split())), server.text
+
+
 def test_only_oracles_binary_types_are_floats() -> None:
     declared = (oracle.REAL, oracle.FLOAT, oracle.BINARY_FLOAT, oracle.BINARY_DOUBLE)
     kinds = [sql_columns.classify_type("oracle", each()) for each in declared]
