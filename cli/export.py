@@ -33,14 +33,14 @@ from cli.python_client import connect_python_client
 from cli.terms import parse_dataset_or_id, resolve_exchange_purpose
 from common.click_types import ExistingFile
 from common.client import concordat_client
-from common.csv_text import has_formula
+from common.csv_text import has_formula, may_have_formula
 from contracts.catalogue import INTEGER, FileFormat
 from contracts.text_formatting import format_count
 
 FORMATS: dict[str, FileFormat] = {"parquet": "parquet", "csv": "csv"}
 
-CHECKED_ROWS = 1_000
-"""Number of rows that are searched for formulas at once."""
+CHECKED_ROWS, CHECKED_CHARACTERS = 1_000, 1_000_000
+"""How much of a file is searched for formulas at once."""
 
 STAGE_LABELS = {
     "preparing": "Provider reads its source",
@@ -161,6 +161,10 @@ def _locate_formula(path: Path) -> str | None:
     """Describe where a CSV file's first formula is. The headings are row 1, as in a spreadsheet."""
     csv.field_size_limit(sys.maxsize)
     with path.open(encoding="utf-8-sig", errors="replace", newline="") as file:
+        blocks = iter(lambda: file.read(CHECKED_CHARACTERS) + file.readline(), "")
+        if not any(map(may_have_formula, blocks)):
+            return None
+        file.seek(0)
         reader, first_number = csv.reader(file), 1
         while rows := list(islice(reader, CHECKED_ROWS)):
             if has_formula(rows):

@@ -20,6 +20,7 @@ _HARMLESS = (
     r"|[+\uff0b][\d\s()./-]++(?:(?:x|ext\.?) ?\d++)?"  # a telephone number
     r"|-++"
 )
+_SIGN_OUTSIDE_WORD = re.compile(rf"{_SIGN}(?<!\w.)")
 _LIVE_PART = re.compile(rf";{_IGNORED}(?={_SIGN})(?!(?:{_HARMLESS})\s*+(?:;|$))", re.IGNORECASE)
 _JOINED_CALL = re.compile(r";[-+][^;,]*+,\d[^;]*?[^\W\d][(|]")
 """A line that is not split at commas, in which the cells -1 and 2+f() read as -1,2+f()."""
@@ -42,6 +43,11 @@ def format_csv_row(values: Iterable[object]) -> str:
     line = io.StringIO()
     csv.writer(line).writerow(cells)
     return line.getvalue()
+
+
+def may_have_formula(lines: str) -> bool:
+    """Return False if whole lines of CSV need no parsing, because no cell starts with a sign."""
+    return _SIGN_OUTSIDE_WORD.search(lines) is not None
 
 
 def has_formula(rows: Sequence[Sequence[str]]) -> bool:

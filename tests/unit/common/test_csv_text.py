@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 
-from common.csv_text import format_csv_row, has_formula
+from common.csv_text import format_csv_row, has_formula, may_have_formula
 
 
 def read_cells(text: str, delimiter: str) -> list[str]:
@@ -42,6 +42,7 @@ def test_harmless_values_are_unchanged() -> None:
 )
 def test_formula_is_found(cell: str) -> None:
     assert has_formula([["a", "b"], ["a", cell]]) and has_formula([[cell, "a"]])
+    assert may_have_formula(f"a,{cell}")
 
 
 @pytest.mark.parametrize(
