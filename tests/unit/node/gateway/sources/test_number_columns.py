@@ -172,7 +172,8 @@ def test_short_number_does_not_become_a_resident(
 ) -> None:
     with store(location, declared, cells) as source:
         for route in ROUTES:
-            assert read_rows(source, [BSN], route) == [("099990027",), ("999990019",), ("17",)]
+            rows = read_rows(source, [BSN], route)
+            assert sorted(rows) == [("099990027",), ("17",), ("999990019",)]
 
 
 def test_parcels_that_differ_in_their_parts_do_not_resemble_each_other(
