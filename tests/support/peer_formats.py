@@ -17,6 +17,8 @@ from contracts.usage_index_proofs import OpenedTags, VerifiableAccessLog
 from node.admin.founding import channel
 from node.admin.server.drain import DrainStatus
 from node.gateway.exchange import messages as exchange
+from node.gateway.exchange.provider.shared_usage import GrantUsage
+from node.gateway.exchange.provider.subject_census import CountedTagsRequest
 from node.gateway.exchange.subject_tags import SharedKey
 from node.privacy.access_logs import access_log
 from node.privacy.consent.fetcher import ConsentCopy, FetchRequest
@@ -64,6 +66,7 @@ PEER_FORMATS = SEALED_PEER_FORMATS | list_classes(
     *(exchange.CallEnvelope, exchange.Resume, exchange.ReleaseHeader, SharedKey),
     *(access_log.AccessDetailsRequest, access_log.AccessDetails, access_log.AccessLogResponse),
     *(SignedConsent, StoredConsent, FetchRequest, ConsentCopy, SharedTags),
+    *(GrantUsage, CountedTagsRequest),
 )
 """Those that are not sealed are sent with `ledger.codec.encode_for_peer`."""
 

@@ -19,7 +19,6 @@ from node.errors import ConfigInvalid, Unavailable
 from node.ownership import load_config_as_owner
 from node.replication.credentials.identity import is_hosted
 from node.replication.runtime.clock_guard import describe_hold, read_saved_clock
-from node.replication.storage.leveldb import is_locked
 from node.roles import ROLES
 from node.system.trusted_time import system_time_ms
 from node.web.tokens import TokenStore
@@ -196,6 +195,8 @@ def token_revoke(config_path: Path, name: str) -> None:
 
 def _wait_until_recorded(config: Config, tokens: TokenStore, name: str, action: str) -> None:
     """Wait until the node notes that a name's endings are certified. Raises Unavailable."""
+    from node.replication.storage.leveldb import is_locked  # slow to import
+
     # Unlike the ledger, the vault is in the department's own directory even if it is hosted.
     vault = config.path(config.node.spool) / "vault"
     if not vault.exists():

@@ -10,20 +10,20 @@ import msgspec
 import pytest
 from support import event_loop, id_tokens
 from support.cluster import Cluster
-from support.consents import BY_CONSENT, TOKEN, give, withdraw
+from support.consents import BY_CONSENT, give, withdraw
 from support.in_process_cluster import bootstrap_cluster
-from support.node_pair import PURPOSE, Pair, create_grant, pass_proposal, run
+from support.node_pair import Pair, create_grant, pass_proposal, run
 from support.residents import ADA, BEN, CLEO
 
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.membership import AddIssuer, RemoveIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
+from integration.consents.lookups import build_lookup, is_released, list_statuses
 from ledger.codec import encode
 from node.admin.dev import _set_up_sample_grant, _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
-from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.query_adapter import QueryAdapter
 from node.gateway.exchange.vault.entries import ProviderEntry
@@ -37,32 +37,8 @@ from node.replication.storage.scope_schedule import Scope
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.my_data import authenticate_person
-from node.web.handlers.schemas.consents import IdTokenBody
-from node.web.http.routes import consents as routes
 
 pytestmark = pytest.mark.slow
-
-
-async def list_statuses(portal: DepartmentContext, number: Any) -> list[str]:
-    body = IdTokenBody(id_token=id_tokens.token(number))
-    return [each.status for each in (await routes.list_consents(portal, TOKEN, body)).consents]
-
-
-def build_lookup(grant_id: bytes, *numbers: str) -> DataRequest:
-    query = {"where": {"id_number": {"in": list(numbers)}}}
-    return DataRequest(grant_id, PURPOSE, "case", query, ("name",), "tester")
-
-
-async def is_released(pair: Pair, grant_id: bytes, *numbers: str) -> bool:
-    """Look persons up, and return False if that is refused for lack of consent."""
-    request, desk = build_lookup(grant_id, *numbers), pair.consumer
-    try:
-        (await desk.consumer.exchange(request, timeout_s=10.0)).close()
-    except ExchangeRefused as error:
-        if error.code != "consent-required":
-            raise
-        return False
-    return True
 
 
 async def check_nobody_is_released_without_consent(pair: Pair, grant_id: bytes) -> None:

@@ -16,7 +16,7 @@ from support.subject_portal import Browsers, enable_portal
 from contracts.catalogue import DatasetWithdraw
 from contracts.grants import GrantAmend, GrantApprove, GrantDecision, get_grant
 from contracts.membership import AddIssuer, SuspendDepartment
-from integration.consents.test_consents import is_released, list_statuses
+from integration.consents.lookups import is_released, list_statuses
 from node.admin.dev import _submit
 from node.privacy.consent.fetcher import ConsentFetcher
 from node.replication.runtime.node import OutcomeUnknown

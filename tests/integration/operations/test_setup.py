@@ -69,6 +69,7 @@ FILE_SETTINGS: dict[str, tuple[str, dict[str, Any]]] = {
     "sources.certificate_file": ("tls.pem", CLIENT_TLS),
     "sources.key_file": ("tls.key", CLIENT_TLS),
     "sources.ca_file": ("tls.pem", API),
+    "sources.proxy_password_file": ("secret", API | {"proxy": URL, "proxy_user": "a"}),
 }
 """For each setting that names a file or directory: a valid value, and the settings it needs."""
 

@@ -26,7 +26,7 @@ from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantReply
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import AddIssuer, ResumeDepartment
 from contracts.policies import PolicyPublish, PolicyWithdraw, get_policy
-from integration.recovery.test_steps_after_restore import host_transport
+from integration.recovery.hosting import host_transport
 from ledger.genesis import RecordKey
 from ledger.statements import record_key_statement
 from node.admin import disaster_recovery

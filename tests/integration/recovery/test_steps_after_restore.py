@@ -1,33 +1,28 @@
 """`doctor` lists the differences between the ledger and a node, until they are resolved."""
 
 import asyncio
-import json
 from contextlib import AsyncExitStack
 from pathlib import Path
-from shutil import copy, copytree
 
 import pytest
 from support import event_loop, sibling_cluster
 from support.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
-from support.node_pair import Pair, catch_up, pass_proposal
+from support.node_pair import Pair, pass_proposal
 from support.service_pair import run_with_service
 from support.sibling_cluster import FIRST, SECOND, Siblings
 
-from contracts.keys import KeyAdd, KeyRevoke
-from contracts.membership import AdmitDepartment, ChangeVoters, ReplaceNode, RetireNode
-from ledger.genesis import RecordKey, Setting
+from contracts.keys import KeyRevoke
+from contracts.membership import ChangeVoters, ReplaceNode, RetireNode
+from integration.recovery.hosting import host_transport
+from ledger.genesis import Setting
 from node.admin.backup import create_backup, restore
 from node.admin.dev import _set_up_sample_grant, _submit
 from node.admin.doctor.running_node import check_running_node
-from node.admin.init import enrol_without_node, init_hosted_department
 from node.admin.server.audit_log import AuditLog
-from node.admin.server.wiring import _create_signers, run_node
+from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.sources.service import ServiceSource
-from node.replication.credentials.identity import load_identity
-from node.replication.credentials.record_signer import UnsignedRecord
-from node.replication.replica.ports import Accepted
 from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
@@ -53,31 +48,6 @@ async def list_steps(department: DepartmentContext) -> str:
         for check in checks
         if check.name in ("department", "backup") and check.state != "ok"
     )
-
-
-async def host_transport(pair: Pair, folder: Path) -> None:
-    """Admit a department, authorize the provider to host it, and prepare a second directory."""
-    host = pair.provider
-    enrolment = enrol_without_node(
-        folder / "offline",
-        department="transport",
-        title="Transport",
-        join=host.node.genesis,
-        recovery=get_recovery_key("transport"),
-    )
-    await pass_proposal(pair, AdmitDepartment(enrolment.signed()))
-    await catch_up(pair)
-    path = init_hosted_department(folder / "lost", enrolment, host=host.config)
-    init_hosted_department(folder / "transport", enrolment, host=host.config)
-    fields = json.loads(path.read_text())
-    key = RecordKey(bytes.fromhex(fields["key"]), fields["holder"])
-    body = KeyAdd(key, bytes.fromhex(fields["signature"]), host.name)
-    copytree(folder / "lost/keys", folder / "signer")
-    copy(folder / "offline/keys/record.key", folder / "signer")
-    hosted = load_config(folder / "lost/node.toml")
-    signer, _ = _create_signers(host.node, hosted, load_identity(folder / "signer"))
-    record = signer.build(UnsignedRecord("key.add", body, "delegate")).to_bytes()
-    assert isinstance(await host.node.submit(record, wait="certified", timeout_s=20), Accepted)
 
 
 async def lose_node_after_changes(pair: Pair, folder: Path) -> Path:

@@ -115,7 +115,7 @@ async def search_consents(
 
 
 @router.post("/consents/withdraw")
-async def record_consent_withdrawal(
+async def withdraw_for_person(
     department: DepartmentDep, token: Dpo, payload: ConsentWithdrawal
 ) -> ProviderConsents:
     """Record a withdrawal that a person sent to your department, for example by letter.
