@@ -24,6 +24,7 @@ from contracts.consortium import get_active_departments, get_member, get_record_
 from contracts.grants import (
     Grant,
     GrantDecision,
+    GrantDefer,
     GrantReply,
     get_approvers,
     get_grant,
@@ -91,6 +92,11 @@ class LostEndings:
             if hold.event.department == department and hold.event.height > self._fork_height:
                 body = GrantDecision(grant_id, hold.reason)
                 yield Ending(department, "retention.hold", body, about, grant_id)
+        deferral = old.deferral
+        is_longer = old.deferred_until_ms > new.deferred_until_ms
+        if is_longer and deferral is not None and deferral.event.department == department:
+            extension = GrantDefer(grant_id, deferral.until_ms, deferral.reason)
+            yield Ending(department, "grant.defer", extension, about)
         if not new.open_terms:
             return
         if decision := self._find_decision(old, new):

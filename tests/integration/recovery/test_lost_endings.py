@@ -19,10 +19,18 @@ from support.node_pair import Pair, catch_up, create_grant, exchange_for_case, p
 from support.residents import ADA, BEN, CLEO
 
 from contracts.admin_events import AdminEvent
+from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetWithdraw, get_dataset
 from contracts.consents import get_consent
 from contracts.governance import Propose
-from contracts.grants import GrantAmend, GrantApprove, GrantDecision, GrantReply, get_grant
+from contracts.grants import (
+    GrantAmend,
+    GrantApprove,
+    GrantDecision,
+    GrantDefer,
+    GrantReply,
+    get_grant,
+)
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import AddIssuer, ResumeDepartment
 from contracts.policies import PolicyPublish, PolicyWithdraw, get_policy
@@ -81,6 +89,8 @@ async def wait_until_stored(pair):
 async def share(pair, ids):
     for name in (*STOPPED, "resumed", "held"):
         ids[name] = await create_grant(pair, description=name)
+    until_ms = pair.provider.node.ledger_clock.now_ms() + DAY_MS
+    ids["deferred"] = await create_grant(pair, disclosure="deferred", deferred_until_ms=until_ms)
     ids["by consent"] = await create_grant(pair, **BY_CONSENT)
     await pass_proposal(pair, AddIssuer(id_tokens.PORTAL, id_tokens.issuer()))
     for person in (ADA, BEN, CLEO):
@@ -98,7 +108,9 @@ async def end(folder, ids):
     async with start(folder) as pair:
         registry, desk = pair.provider, pair.consumer
         terms = get_grant(desk.node.view(), ids["narrowed"]).request
+        until_ms = get_grant(desk.node.view(), ids["deferred"]).deferred_until_ms + DAY_MS
         for author, kind, body in (
+            (registry, "grant.defer", GrantDefer(ids["deferred"], until_ms, "the inquiry goes on")),
             (registry, "grant.revoke", GrantDecision(ids["revoked"], "misuse")),
             (registry, "grant.suspend", GrantDecision(ids["suspended"], "under review")),
             (registry, "grant.suspend", GrantDecision(ids["resumed"], "under review")),
@@ -202,6 +214,11 @@ def test_nothing_that_ended_is_released_before_the_successor_records_it(recovery
         **dict.fromkeys((ADA, CLEO), "consent-required"),
         **dict.fromkeys(("resumed", BEN), "released"),
     }
+
+
+def test_longer_deferral_is_repeated(recovery):
+    grant = recovery.state["deferred"]
+    assert grant.deferred_until_ms == grant.request.deferred_until_ms + DAY_MS
 
 
 def test_successor_refuses_what_had_ended(recovery):
