@@ -352,21 +352,7 @@ class TokenStore:
         try:
             self.endings.load(endings_path(self.path))
         finally:  # a damaged file of endings must not keep a removed token alive
-            self._adopt_rotations(tokens)
             self._replace({token.sha256: token for token in tokens}, file_version)
-
-    def _adopt_rotations(self, tokens: list[Token]) -> None:
-        """Add the endings of tokens that Concordat 0.5.0 has rotated, which it left in the file."""
-        current_ms = {token.name: token.created_at_ms for token in tokens if not token.is_replaced}
-        self.endings.add(
-            [
-                Ending(hash_name(token.name), token.created_at_ms, token.expires_at_ms)
-                for token in tokens
-                if token.created_at_ms < current_ms.get(token.name, 0)
-                and token.is_replaced
-                and self._find_end_ms(token) is None
-            ]
-        )
 
     def _replace(self, tokens: dict[str, Token], file_version: tuple[int, ...] | None) -> None:
         self.removed |= set(self._tokens.values()).difference(tokens.values())

@@ -75,16 +75,6 @@ def test_clock_that_was_ahead_neither_saves_a_token_nor_blocks_its_name(
     assert tokens.find(secret) is None and tokens.find(add(tokens)) is not None
 
 
-def test_rotation_by_an_earlier_release_becomes_an_ending(tokens: TokenStore) -> None:
-    secret, sibling = add(tokens), copy_to_sibling(tokens)
-    new_secret = rotate(tokens, HOUR_MS)
-    endings_path(tokens.path).unlink()
-    upgraded = TokenStore(tokens.path)
-    sibling.endings.add(upgraded.list_endings())
-    assert sibling.find(secret) == tokens.find(secret)
-    assert upgraded.all() == (tokens.find(new_secret),)
-
-
 def test_lost_file_ends_no_token(tokens: TokenStore) -> None:
     secret, whole = add(tokens), tokens.path.read_text()
     tokens.path.write_text(json.dumps({"version": 1, "tokens": []}))
