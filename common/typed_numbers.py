@@ -12,7 +12,7 @@ from contracts.resident_number import parse_pattern
 
 _CACHE_SIZE = 16
 
-_SEPARATOR = "[-./_ ]?"
+_SEPARATOR = r"(?:[._]|\s{0,3}+(?:[-/]\s{0,3}+)?)"
 _BOUNDARY = r"(?!(?<=\d)\d|(?<=[a-z])[a-z])"
 _OTHER_VALUES = re.compile(
     r"""
@@ -20,13 +20,15 @@ _OTHER_VALUES = re.compile(
           (?:19|20)\d\d ([-./]) [01]?\d \1 [0-3]?\d  # a date
         | [0-3]?\d ([-./]) [0-3]?\d \2 (?:19|20)\d\d
       ) (?![-./]?\d)
-    | (?<![\d+]) \+ [1-9] (?:[-.\ ()]{0,2}\d){7,14}? (?![-.\ ()]{0,2}\d)  # E.164
+    | (?<![\w+]) \+ [1-9] (?:[-.\ ()]{0,2}\d){7,14}? (?![-.\ ()]{0,2}\d)  # E.164
+    | (?<![\d.]) (?:[12]?\d?\d\.){3} [12]?\d?\d (?![-./]?\d)  # an IPv4 address
     | \b [0-9a-f]{8} (?:-[0-9a-f]{4}){3} -[0-9a-f]{12} \b  # a UUID
     | \b (?=\d*+[a-f]) [0-9a-f]{16,} \b  # the ID of a grant, a record or a key
     | \b person-[0-9a-f]{12} \b  # a pseudonym
     """,
     re.VERBOSE | re.ASCII,
 )
+_ROUND_AMOUNT = "000000"
 _COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?!\d)"
 _MARKED = re.compile(r"\bref:[0-9A-Za-z]++(?:[-./_][0-9A-Za-z]++)*+", re.ASCII)
 
@@ -36,11 +38,15 @@ def find_numbers(patterns: tuple[str, ...], text: str) -> dict[tuple[int, int], 
     if not patterns:
         return {}
     text = text if text.isascii() else "".join(map(_to_ascii, text))
-    text = _OTHER_VALUES.sub(lambda match: "," * len(match[0]), text)
-    return {
-        match.span(1): "".join(filter(str.isalnum, match[1])).upper()
-        for match in _compile(patterns).finditer(text)
-    }
+    blanked = _OTHER_VALUES.sub(lambda match: "," * len(match[0]), text)
+    numbers = {}
+    for match in _compile(patterns).finditer(text):
+        start, end = match.span(1)
+        number = "".join(filter(str.isalnum, match[1])).upper()
+        # A number can enclose a date of birth, but does not start or end in another value.
+        if "," not in blanked[start] + blanked[end - 1] and not number.endswith(_ROUND_AMOUNT):
+            numbers[start, end] = number
+    return numbers
 
 
 def find_marked_numbers(patterns: tuple[str, ...], text: str) -> set[str]:

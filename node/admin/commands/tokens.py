@@ -84,6 +84,7 @@ def token_add(
         --dataset civil-affairs/residents
     """
     config = load_config_as_owner(config_path)
+    _check_public_names(config, f"{name}, {application}")
     expires_at_ms = _compute_expiry_ms(config, days)
     tokens = TokenStore(config.path(config.node.tokens))
     secret = tokens.add(
@@ -235,6 +236,20 @@ def _compute_expiry_ms(config: Config, days: int) -> int:
             err=True,
         )
     return system_time_ms() + days * DAY_MS
+
+
+def _check_public_names(config: Config, names: str) -> None:
+    """Raise ConfigInvalid for a resident number. Without a ledger here, the node masks it."""
+    from common.typed_numbers import find_numbers
+    from contracts.resident_number import get_patterns
+    from node.admin.offline_state import read_stored_state
+
+    with suppress(Unavailable):
+        if find_numbers(read_stored_state(config, get_patterns) or (), names):
+            raise ConfigInvalid(
+                "the name of the token or its application looks like a resident number",
+                remedy="All members can read these names. Name it after an office or a program.",
+            )
 
 
 def _warn_about_other_nodes(config: Config) -> None:

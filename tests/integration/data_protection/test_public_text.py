@@ -3,15 +3,20 @@
 from html import unescape
 
 import msgspec
+import pytest
+from click.testing import CliRunner
 from support.api_caller import Caller
 from support.console_client import console_session
 from support.node_pair import catch_up, run
 from support.table_sharing import describe
 
 from contracts.grants import GrantApprove, GrantDecision, get_grant
+from node.admin.commands import main
 from node.admin.dev import _submit
 from node.admin.server.audit_log import AuditLog
 from node.replication.credentials.record_signer import UnsignedRecord
+
+pytestmark = pytest.mark.slow
 
 NUMBER = "SYN-0101"
 REFUSAL = "seems to contain a resident number"
@@ -137,6 +142,14 @@ def test_urgent_records_and_token_names_are_masked(tmp_path):
         assert b"******** is missing" in ledger and b"clerk ********" in ledger
 
     run(tmp_path, scenario)
+
+
+def test_token_cannot_be_named_after_a_resident(tmp_path):
+    run(tmp_path, catch_up)
+    command = ["token", "add", "--role", "app", f"--config={tmp_path / 'registry/node.toml'}"]
+    for names in ([f"clerk {NUMBER}"], ["clerk", "--application", NUMBER.lower()]):
+        assert "looks like a resident number" in CliRunner().invoke(main, command + names).stderr
+    assert CliRunner().invoke(main, [*command, "clerk", "--application", "desk"]).exit_code == 0
 
 
 def test_number_that_a_grant_already_has_does_not_stop_its_renewal(tmp_path):
