@@ -86,7 +86,8 @@ templates.env.trim_blocks = templates.env.lstrip_blocks = True
 
 HEADERS = {
     "Cache-Control": "no-store",
-    "Content-Security-Policy": "default-src 'none'; style-src 'self'; img-src 'self' data:; "
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
+    "img-src 'self' data:; "
     f"form-action 'self' {MY_DATA_URL and MY_DATA_URL + '/'}; base-uri 'none'; "
     "frame-ancestors 'none'",
 }
@@ -253,6 +254,8 @@ async def sign_in(request: Request, card: FormField = "") -> Response:
     response = await end_sessions(request)  # the previous user may not have signed out
     secure = request.url.scheme == "https"
     response.set_cookie("person", cookie, httponly=True, samesite="lax", secure=secure)
+    tag = compute_form_tag(read_session_cookie(cookie) or "")
+    response.set_cookie("shown_to", tag, samesite="lax", secure=secure)  # for private-page.js
     return response
 
 
@@ -261,6 +264,7 @@ async def sign_out(request: Request) -> Response:
     """Sign out of the portal and of "My data"."""
     response = await end_sessions(request)
     response.delete_cookie("person")
+    response.delete_cookie("shown_to")
     response.headers["Clear-Site-Data"] = '"cache"'  # or Back might show this user's pages
     return response
 
@@ -312,6 +316,7 @@ async def sign_out_for_my_data(request: Request, post_logout_redirect_uri: str) 
     end_session(request.cookies.get("person", ""))
     response = redirect(MY_DATA_URL)
     response.delete_cookie("person")
+    response.delete_cookie("shown_to")
     return response
 
 

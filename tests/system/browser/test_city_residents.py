@@ -257,14 +257,19 @@ def test_signing_in_as_another_person_ends_the_pages_of_the_first(
 ) -> None:
     first, second = "SYN-000029", "SYN-000030"
     context = browser.new_context(locale="en-GB", base_url=town.app)
-    tab, sign_in_tab, form_tab = (context.new_page() for _ in range(3))
+    tab, sign_in_tab, form_tab, income_tab = (context.new_page() for _ in range(4))
     for each in (tab, sign_in_tab):
         each.goto("/")
     sign_in_to_portal(tab, first)
     open_my_data(tab, first)
     form_tab.goto("/services/rent-allowance")
+    apply_for_allowance(income_tab, town)
+    income_tab.evaluate("dispatchEvent(new Event('focus'))")
+    expect(income_tab.locator(".facts")).to_be_visible()
 
     sign_in_to_portal(sign_in_tab, second)
     open_my_data(sign_in_tab, second)
-    form_tab.locator("main button.first").click()
+    income_tab.evaluate("dispatchEvent(new Event('focus'))")
+    income_tab.wait_for_url(f"{town.app}/")
+    form_tab.locator("main button.first").click()  # Playwright sends it no focus event
     expect(form_tab.locator("h1")).to_contain_text("opened by somebody else")
