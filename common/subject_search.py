@@ -1,6 +1,7 @@
 """Validates the number for which an officer or an auditor searches (`contracts.coverage`)."""
 
 from common.identifiers import NumberFormat, derive_identifier
+from common.typed_numbers import read_number
 from contracts.catalogue import SourceField, get_dataset, get_subject_fields
 from contracts.resident_number import get_resident_number
 from contracts.state import View
@@ -29,12 +30,14 @@ def parse_searched_number(
     declared = get_resident_number(view)
     if declared is None:
         raise InvalidSearch("the consortium has no resident number; name the number's dataset")
-    if not NumberFormat(declared.patterns).is_official(number):
+    if NumberFormat(declared.patterns).is_official(number):
+        return number
+    if (official := read_number(declared.patterns, number)) is None:
         raise InvalidSearch(
             f"this is not a valid resident number ({declared.title}); write it in the format "
             f"{' or '.join(declared.patterns)}, or name the dataset if it is a local number"
         )
-    return number
+    return official
 
 
 def _get_local_field(view: View, dataset_name: str, field: str | None) -> SourceField:

@@ -1,13 +1,14 @@
 """Finds resident numbers in prose, however a person groups or labels them.
 
 A number on the ledger can never be erased, so whatever has a number's shape counts as one. The
-writer can say otherwise, with `+` before a telephone number or `ref:` before any other.
+writer can say otherwise, with `+` before a telephone number or `nonpersonal:` before any other.
 """
 
 import re
 import unicodedata
 from functools import lru_cache
 
+from common.identifiers import NumberFormat
 from contracts.resident_number import parse_pattern
 
 _CACHE_SIZE = 16
@@ -30,7 +31,7 @@ _OTHER_VALUES = re.compile(
 )
 _ROUND_AMOUNT = "000000"
 _COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?!\d)"
-_MARKED = re.compile(r"\bref:[0-9A-Za-z]++(?:[-./_][0-9A-Za-z]++)*+", re.ASCII)
+_MARKED = re.compile(r"nonpersonal[:\uff1a] ?\w++(?:[-./]\w++)*+", re.IGNORECASE | re.ASCII)
 
 
 def find_numbers(patterns: tuple[str, ...], text: str) -> dict[tuple[int, int], str]:
@@ -50,13 +51,26 @@ def find_numbers(patterns: tuple[str, ...], text: str) -> dict[tuple[int, int], 
 
 
 def find_marked_numbers(patterns: tuple[str, ...], text: str) -> set[str]:
-    """Return what `find_numbers` finds directly after `ref:`."""
+    """Return what `find_numbers` finds directly after `nonpersonal:`."""
     marked = ",".join(_MARKED.findall(text))
     return set(find_numbers(patterns, marked).values())
 
 
+def read_number(patterns: tuple[str, ...], text: str) -> str | None:
+    """Return the official spelling of a string that is one number, or None if that is unclear."""
+    text = "".join(map(_to_ascii, text))
+    numbers = set()
+    for positions in map(parse_pattern, patterns):
+        if (typed := _compile_parts(positions).fullmatch(text.strip())) is not None:
+            parts = (
+                part or allowed for part, allowed in zip(typed.groups(), positions, strict=True)
+            )
+            numbers.add(NumberFormat(patterns).parse("".join(parts), pad=False))
+    return numbers.pop() if len(numbers) == 1 else None
+
+
 def mask_numbers(patterns: tuple[str, ...], text: str) -> str:
-    """Overwrite the numbers that `ref:` does not mark with asterisks. The length stays the same."""
+    """Overwrite the numbers with asterisks, unless they are marked. The length stays the same."""
     marked = find_marked_numbers(patterns, text)
     for (start, end), number in find_numbers(patterns, text).items():
         if number not in marked:
@@ -73,15 +87,23 @@ def _to_ascii(character: str) -> str:
     return plain or unicodedata.normalize("NFKC", character)[0]
 
 
+def _list_classes(positions: tuple[str, ...]) -> list[str]:
+    """Return an expression for each position of a pattern. People leave out its punctuation."""
+    return [f"[{re.escape(x)}]" + ("" if any(map(str.isalnum, x)) else "?") for x in positions]
+
+
+def _compile_parts(positions: tuple[str, ...]) -> re.Pattern[str]:
+    """Return an expression with a group for each position. A group is preferred to a separator."""
+    groups = (f"({each})" for each in _list_classes(positions))
+    return re.compile(r"[-./_\s]{0,3}?".join(groups), re.IGNORECASE | re.ASCII)
+
+
 @lru_cache(maxsize=_CACHE_SIZE)
 def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
     """Return an expression whose matches may overlap, so that no number hides part of another."""
     shapes = []
     for positions in sorted(map(parse_pattern, patterns), key=len, reverse=True):
-        classes = [
-            f"[{re.escape(each)}]" + ("" if any(map(str.isalnum, each)) else "?")
-            for each in positions
-        ]
+        classes = _list_classes(positions)
         shapes.append(_SEPARATOR.join(classes))
         if all("0" in each for each in positions):  # A spreadsheet drops a leading zero.
             shapes.append(f"(?!{_COMPACT_DATE})" + "".join(classes[1:]))

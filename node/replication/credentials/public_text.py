@@ -41,7 +41,10 @@ MASKED_KINDS = frozenset(
 )
 """The records that end access, or concern an emergency."""
 
-MASKED_WARNING = "what looks like a resident number is masked, since all members can read the text"
+MASKED_WARNING = LocalizedText(
+    "what looks like a resident number is masked, since all members can read the text. To keep a "
+    "case number, write it like nonpersonal:2027-00123"
+)
 
 _PROSE = frozenset({"description", "findings", "legal_reference", "reason", "situation"})
 """The fields in which masking changes nothing that a program acts on."""
@@ -82,8 +85,8 @@ def find_number_error(
 ) -> LocalizedText | None:
     """Name the first field that has a new resident number, or return None.
 
-    A number that `ref:` marks in one field is accepted in all, since a row filter has no room for
-    the mark.
+    A number that `nonpersonal:` marks in one field is accepted in all, since a row filter has no
+    room for the mark.
 
     Args:
         published: The values on the ledger that the record changes or refers to.
@@ -106,8 +109,8 @@ def _describe_error(field: str, number: str) -> LocalizedText:
     error = LocalizedText(
         "`%(field)s` seems to contain a resident number, ending in %(digits)s. Remove it, because "
         "all members can read this text and nobody can erase it. If it is a telephone number, "
-        "write it with + and the country code. Write any other number without spaces, directly "
-        "after ref:, as in ref:2027-00123",
+        "write it with + and the country code. If it is a case number or otherwise identifies "
+        "nobody, write it like nonpersonal:2027-00123",
         field=field,
         digits=number[-2:],
     )

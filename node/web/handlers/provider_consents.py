@@ -24,17 +24,23 @@ async def find_consents(
 ) -> tuple[list[ConsentEntry], bool]:
     """Log the access, and return a person's consents and whether that is all. Raises Problem."""
     check_unscoped(token)
+    numbers = _parse_numbers(department, search)
+    await log_data_access(department, token, search.reason, act="consents-shown")
+    return await department.consent.lookup.list_for(numbers)
+
+
+def _parse_numbers(department: DepartmentContext, search: ConsentSearch) -> set[str]:
+    numbers = set()
     for number in search.identifiers:
         if contains_identifier(search.reason, number):
             detail = "reason: it contains an identifier, but every member can read it on the ledger"
             raise Problem("invalid-request", detail)
         try:
-            parse_searched_number(department.node.view(), number)
+            numbers.add(parse_searched_number(department.node.view(), number))
         except InvalidSearch:
             detail = "identifiers: give resident numbers, in a format from GET /v1/consortium"
             raise Problem("invalid-request", detail) from None
-    await log_data_access(department, token, search.reason, act="consents-shown")
-    return await department.consent.lookup.list_for(search.identifiers)
+    return numbers
 
 
 async def record_withdrawal(
@@ -56,12 +62,16 @@ async def record_withdrawal(
     if not await department.node.certified_barrier(timeout_s=TIMEOUT_S):
         raise Problem("unknown-outcome", "", retry_after_ms=RETRY_AFTER_MS)
     if is_complete:
-        entries, is_complete = await department.consent.lookup.list_for(withdrawal.identifiers)
+        numbers = _parse_numbers(department, withdrawal)
+        entries, is_complete = await department.consent.lookup.list_for(numbers)
     if not is_complete:
         detail = LocalizedText("this node is still recovering consents; repeat the withdrawal")
         raise Problem("busy", detail, retry_after_ms=RETRY_AFTER_MS)
     if not chosen:
-        detail = LocalizedText("your department has no such consent under these numbers")
+        detail = LocalizedText(
+            "your department has no such consent under these numbers. If another department "
+            "provides the data, forward the letter to its officer"
+        )
         raise Problem("not-found", detail)
     return entries
 

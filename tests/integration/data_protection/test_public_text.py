@@ -88,7 +88,10 @@ def test_refused_text_can_be_corrected_as_the_error_says(tmp_path):
     async def scenario(pair):
         desk = Caller(pair.consumer, "steward")
         terms = TERMS | {"row_filter": [{"field": "name", "operator": "=", "values": [NUMBER]}]}
-        for description, is_accepted in ((f"case {NUMBER}", False), (f"case ref:{NUMBER}", True)):
+        for description, is_accepted in (
+            (f"case {NUMBER}", False),
+            (f"case nonpersonal:{NUMBER}", True),
+        ):
             body = terms | {"description": description}
             headers = {"Idempotency-Key": "same"}
             response = await desk.send("POST", "/v1/grants", json=body, headers=headers)
@@ -106,6 +109,11 @@ def test_urgent_records_and_token_names_are_masked(tmp_path):
             "valid_for_ms": 3_600_000,
             "legal_basis": "dpv:VitalInterest",
         }
+        async with console_session(pair.provider, "steward") as visit:
+            url = f"/console/requests/{pair.grant_id.hex()}"
+            page = await visit(url, True, decision="revoke", revoke=f"{NUMBER} objects")
+        assert "******** objects" in page.text and "resident number is masked" in page.text
+
         grant = f"/v1/grants/{pair.grant_id.hex()}"
         secret = pair.provider.tokens.add(
             name=f"clerk {NUMBER}", role="steward", expires_at_ms=2**50

@@ -2,7 +2,7 @@
 
 import pytest
 
-from common.typed_numbers import find_numbers, mask_numbers
+from common.typed_numbers import find_numbers, mask_numbers, read_number
 
 CHINA = ("[1-9][0-9]{16}[0-9X]",)
 NETHERLANDS = ("[0-9]{9}",)
@@ -47,7 +47,7 @@ def test_number_is_masked(patterns, text, masked):
     ("patterns", "text"),
     [
         (NETHERLANDS, "call +31 6 1234 5678 or +31 (0)20 123 4567, or 0612345678"),
-        (NETHERLANDS, "case ref:2027-00123, that is 2027-00123"),
+        (NETHERLANDS, "case nonpersonal:2027-00123, that is 2027-00123"),
         (NETHERLANDS, "from 2027-01-05 9:30 to 5.2.2027 12 cases; batch 20270105"),
         (NETHERLANDS, "Article 6(1)(e) of Regulation (EU) 2016/679; 123,456,789 euros"),
         (NETHERLANDS, "replaces grant 4f123456789abcde, approved by person-a123456789bc"),
@@ -60,3 +60,19 @@ def test_number_is_masked(patterns, text, masked):
 )
 def test_other_text_is_unchanged(patterns, text):
     assert mask_numbers(patterns, text) == text
+
+
+@pytest.mark.parametrize(
+    ("patterns", "text", "number"),
+    [
+        (CHINA, "110105 19491231 002x", "11010519491231002X"),
+        (NETHERLANDS, "１２３４．５６．７８２", "123456782"),
+        (SAMPLE, "syn 0101", "SYN-0101"),
+        (SWEDEN, "121218 + 9876", "121218+9876"),
+        (SWEDEN, "1212189876", None),  # the sign gives the century
+        (NETHERLANDS, "12345678", None),  # a digit may be missing anywhere
+        (NETHERLANDS, "111222333 123456782", None),
+    ],
+)
+def test_searched_number_is_read_only_if_it_is_unambiguous(patterns, text, number):
+    assert read_number(patterns, text) == number

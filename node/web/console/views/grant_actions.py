@@ -7,15 +7,19 @@ names, or the suspension, hold or question.
 """
 
 import re
+from functools import partial
 from typing import NamedTuple
 
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
 from common.i18n import N_
+from common.typed_numbers import mask_numbers
 from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
+from contracts.resident_number import get_patterns
 from contracts.state import View
 from ledger.codec import Format
+from node.replication.credentials.public_text import MASKED_KINDS, MASKED_WARNING
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.web.console.confirmation import require_confirmation
 from node.web.console.field_labels import load_description
@@ -147,7 +151,8 @@ async def _submit(ctx: PageContext, grant: Grant) -> None:
         terms = grant.allowed_terms if action in ("refuse", "retract") else grant.request
         if action == "defer":
             terms = replace(terms, deferred_until_ms=until_ms)
-        await run_sync(confirm_action, ctx, grant, action, terms)
+        confirm = partial(confirm_action, is_masked=kind in MASKED_KINDS)
+        await run_sync(confirm, ctx, grant, action, terms)
     await write(ctx.department, ctx.token, get_write_options(ctx), kind=kind, body=body)
 
 
@@ -192,9 +197,14 @@ def check_record(ctx: PageContext, kind: str, body: Format) -> None:
         raise Problem("refused", refusal.detail, code=refusal.code)
 
 
-def confirm_action(ctx: PageContext, grant: Grant, decision: str, terms: GrantRequest) -> None:
-    """Require confirmation of a decision about `terms`. Blocks."""
+def confirm_action(
+    ctx: PageContext, grant: Grant, decision: str, terms: GrantRequest, *, is_masked: bool = False
+) -> None:
+    """Require confirmation of a decision about `terms`, with its comment as signed. Blocks."""
     with open_snapshot(ctx.department) as view:
+        comment = masked = str(ctx.form.get(decision, ""))
+        if is_masked:
+            masked = mask_numbers(get_patterns(view), comment)
         description = load_description(view, terms.provider, terms.dataset, ctx.translator)
         awaited = get_next_action(view, grant, time_ms=ctx.department.node.ledger_clock.now_ms())
         deciders = () if awaited is None else awaited.departments
@@ -203,6 +213,8 @@ def confirm_action(ctx: PageContext, grant: Grant, decision: str, terms: GrantRe
             "confirm_grant.html",
             grant=replace(grant, original_request=None),  # this decision did not narrow it
             decision=decision,
+            comment=masked,
+            warning=MASKED_WARNING if masked != comment else None,
             terms=terms,
             what=grant_title(view, grant, ctx.translator),
             has_subjects=description.subject_field is not None,

@@ -115,7 +115,7 @@ class ConsentSearch(RequestModel):
     """A person whom a provider's data protection officer has identified.
 
     Attributes:
-        identifiers: Her resident number and any former ones, in their official spelling.
+        identifiers: Her resident number and any former ones.
         reason: Every member can read it on the ledger, so it must not identify anyone.
     """
 
