@@ -19,6 +19,7 @@ from node.gateway.drafting.redaction import (
     OMITTED,
     PLACEHOLDER_URL,
     Redactor,
+    find_identifier,
     find_private,
     is_secret,
 )
@@ -108,6 +109,12 @@ class _OpenApiRedactor:
             self._budget.spend(sum(map(len, value)) // 20)
             if value.get("type") == "apiKey":
                 self._api_keys.add(as_text(value.get("name")).lower())
+            if key == "servers":
+                url = as_text(value.get("url"))
+                for name, variable in as_node(value.get("variables")).items():
+                    self._budget.spend(len(url) // 20)
+                    url = url.replace(f"{{{name}}}", as_text(as_node(variable).get("default")), 1)
+                self._redactor.add_host(url)
             return {name: self._expand(each, name, key) for name, each in value.items()}
         if (parent, key) in (("servers", "url"), ("", "host")) or key in _URLS:
             url = f"//{value}" if key == "host" else as_text(value)
@@ -182,13 +189,11 @@ class _OpenApiRedactor:
 
     def _copy_object(self, node: Node, keyword: str, name: str = "") -> Node:
         name = as_text(node.get("name")) if "in" in node else name
-        has_secret = is_secret(name) or name.lower() in self._api_keys
-        has_secret |= node.get("format") == "password"
         copy: Node = {}
         for key, value in node.items():
             if key == "examples" and isinstance(value, dict):
                 value = {label: self._resolve(each) for label, each in value.items()}
-            if self._is_withheld(key, value, name, has_secret=has_secret):
+            if self._is_withheld(key, value, name, node):
                 continue
             if key in _URLS:
                 copy[key] = PLACEHOLDER_URL
@@ -208,18 +213,25 @@ class _OpenApiRedactor:
                 self._uses[parent["$ref"]].add(self._user)
         return copy
 
-    def _is_withheld(self, key: str, value: Any, name: str, *, has_secret: bool) -> bool:
+    def _is_withheld(self, key: str, value: Any, name: str, node: Node) -> bool:
         """Return whether a keyword gives a value that may be a credential or a person's."""
         is_example = key in ("example", "examples")
         if not (is_example or key in ("const", "default", "enum")):
             return False
-        is_personal = is_example or (key == "default" and name.lower() in self._identifiers)
         text = self._dump(value)
+        is_located = name.lower() in self._identifiers
+        is_code = len(as_list(node.get("enum") or as_node(node.get("schema")).get("enum"))) > 1
+        has_secret = is_secret(name) and not is_code
+        has_secret |= name.lower() in self._api_keys or node.get("format") == "password"
+        is_personal = is_example or (key == "default" and is_located)
+        if is_located or not (is_code or key == "enum"):
+            is_record = re.search(r'": \[?"', text)  # an object with text in it
+            is_personal |= bool(is_record or find_identifier(text))
         if has_secret and value and isinstance(value, str | list | dict):
             self._redactor.findings.add(CREDENTIALS)
         elif is_personal and self._redactor.is_about_people:
             self._redactor.findings.add(EXAMPLES)
-        elif self._redactor.redact_credentials(text) == text:
+        elif (is_code and "//" not in text) or self._redactor.redact_credentials(text) == text:
             # An example in another file would reveal that file's host.
             return is_example and ('"externalValue"' in text or '"$ref"' in text)
         return True

@@ -14,6 +14,7 @@ from node.gateway.drafting.redaction import (
     OMITTED,
     PLACEHOLDER_URL,
     Redactor,
+    find_identifier,
     find_private,
     is_secret,
 )
@@ -55,7 +56,7 @@ def _redact_element(element: Element, redactor: Redactor, *, is_prose: bool) -> 
             continue
         for each in child.iter():
             for key, text in ((str(each.tag), each.text), *each.items()):
-                redactor.note_removed(f"{key.rpartition('}')[2]}: {(text or '').strip()}")
+                redactor.note_removed(f"{key.rpartition('}')[2]}>{(text or '').strip()}")
         if redactor.is_about_people and str(element.tag).endswith("}documentation"):
             redactor.findings.add(EXAMPLES)  # markup there is usually a message
         _remove(child)
@@ -63,8 +64,11 @@ def _redact_element(element: Element, redactor: Redactor, *, is_prose: bool) -> 
         if key in ("default", "fixed") and value and is_secret(element.get("name", "")):
             redactor.findings.add(CREDENTIALS)
             del element.attrib[key]
+        elif key in ("default", "fixed") and redactor.is_about_people and find_identifier(value):
+            redactor.findings.add(EXAMPLES)
+            del element.attrib[key]
         elif (key.startswith("{") and not _STANDARD.match(key)) or key == "source":
-            redactor.note_removed(f"{etree.QName(key).localname}: {value}")
+            redactor.note_removed(f"{etree.QName(key).localname}>{value}")
             del element.attrib[key]
         elif key in ("location", "schemaLocation"):
             element.set(key, _redact_location(value, element.get("namespace", ""), redactor))

@@ -112,7 +112,11 @@ CREDENTIALS = {
     "extension": build({"x-backend": {"password": "canary"}}),
     "extension of responses": build({"responses": {"x-backend": SECRET_URL}}),
     "missing file": build(returning({"$ref": f"{SECRET_URL}/person.json"})),
-    "prose": build({"description": "Try it with Authorization: Bearer canary"}),
+    "prose": build({"description": "Try it with Authorization: Bearer canary1"}),
+    "letters in prose": build({"description": "Token: xCanaryZq is for tests"}),
+    "word as a password": build({"description": "User: admin\nPassword: canary\nThat is all."}),
+    "only value": build(header("X-Token", schema={"enum": ["canary"]})),
+    "URL among values": build(header("Source", schema={"enum": [SECRET_URL, "none"]})),
     "default": build(header("X-Api-Key", schema={"default": "canary"})),
     "declared key": build(header("x-pin", example="canary"), securitySchemes=API_KEY),
     "example": build(returning({}, example={"client_secret": "canary"})),
@@ -132,11 +136,24 @@ EXAMPLES = {
     "shared": build(returning({}, examples=SHARED_EXAMPLE), examples={"One": {"value": EXAMPLE}}),
     "unused schema": build(schemas={"Unused": {"example": EXAMPLE}}),
     "prose": build({"description": f"A bed. For example: {json.dumps(EXAMPLE)}"}),
+    "sample": build({"description": "A bed. Sample: Canary"}),
+    "sample message": build({"description": "See this sample response: Canary"}),
+    "code block": build({"description": "A bed.\n```yaml\nname: Canary\n```"}),
+    "short number": build({"description": "A patient, e.g. P12345 (Canary)"}),
+    "number in prose": build({"description": "A person, for example Canary, BSN 123456782."}),
+    "structured default": build(returning({"default": EXAMPLE})),
+    "structured constant": build(returning({"const": [EXAMPLE]})),
+    "default": build(header("Who", schema={"default": "Canary 123456782"})),
+    "constant": build(header("Who", schema={"const": "Canary 123456782"})),
+    "WSDL default": wsdl(address="", types='<x:element name="a" default="Canary 123456782"/>'),
+    "WSDL fixed": wsdl(address="", types='<x:attribute name="a" fixed="Canary 123456782"/>'),
     "Swagger": swagger(responses={"Ok": {"examples": {"application/json": EXAMPLE}}}),
     "WSDL prose": wsdl(address="", extra="<documentation>Example: Canary</documentation>"),
 }
 OTHER_EXAMPLES = {
     "extension": build(header("Name", **{"x-example": "Canary"})),
+    "number in an extension": build({"x-test-person": "Canary 123456782"}),
+    "number in a comment": wsdl(extra="<!-- Canary 123456782 -->"),
     "WSDL markup": wsdl(extra="<documentation>A <name>Canary</name>.</documentation>"),
     "WSDL appinfo": wsdl(types=annotation("<x:appinfo><v:example>Canary</v:example></x:appinfo>")),
 }
@@ -164,6 +181,14 @@ OMITTED = {
 HOSTS = {
     "servers": build(
         {"description": "See http://canary.internal/a"}, {"servers": [{"url": "//canary.internal"}]}
+    ),
+    "server variable": build(
+        {"description": "At canary.internal"},
+        {
+            "servers": [
+                {"url": "https://{host}/a", "variables": {"host": {"default": "canary.internal"}}}
+            ]
+        },
     ),
     "contact": build(
         root={"info": {"contact": {"url": "http://canary"}}, "x-team": {"a": "canary"}}
@@ -215,6 +240,89 @@ def test_default_of_a_located_identifier_is_an_example():
     data = build(header("ssn", schema={"default": "Canary"}))
     operations = propose_service(data, identifiers=["ssn"]).service.operations
     assert b"Canary" not in derive_file(data, operations, "ssn").data
+
+
+def test_values_of_a_located_identifier_are_examples():
+    data = build(header("ssn", schema={"enum": ["123456782", "999993653"]}))
+    operations = propose_service(data, identifiers=["ssn"]).service.operations
+    assert b"123456782" not in derive_file(data, operations, "ssn").data
+
+
+def derive_prose(text):
+    return json.loads(derive(build({"description": text})))["paths"]["/beds"]["get"]["description"]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("Returns a person, for example Jan Jansen, BSN 123456782.", "Returns a person"),
+        ("The citizen number (e.g. BSN 123456782)", "The citizen number"),
+        ("A person, such as Jan. His BSN is 123456782.", "A person"),
+        ("A bed. Test with J. Jansen,\n999993653. He is ill.\n\nFree.", "A bed.\n\nFree."),
+        ("Een persoon. Bijvoorbeeld Jan Jansen (123456782).", "Een persoon."),
+        ("查询居民。张三的号码是11010519491231002X。", "查询居民。"),
+    ],
+)
+def test_prose_loses_the_passage_about_a_person(text, expected):
+    assert derive_prose(text) == expected
+
+
+@pytest.mark.parametrize(
+    "number",
+    [
+        *("12345678", "123 456 782", "1234.56.782", "123-45-6789", "85.07.30-033.61", "999999990"),
+        *("19811218-9876", "19811218 9876", "811218+9876", "780123/3540", "131052A308T"),
+        *("110105 1949-12-31 002X", "S1234567D", "A123456(3)", "12345678Z", "?q=Jan+123456782"),
+    ],
+)
+def test_number_is_recognized_in_any_spelling(number):
+    assert derive_prose(f"A bed. Try {number} first.") == "A bed."
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Blood sample ID: the laboratory's number. Sample type: serum. Urine sample: optional.",
+        "Authorization: required",
+        "Authorization: Basic authentication. Token: expires after an hour. Password: optional",
+        "Uses Basic OAuth2 flow; Bearer RFC6750 tokens, as in Authorization: Bearer YOUR_TOKEN",
+        "Continue with ?page_token=abc123def, or see https://docs.example.org:8443?x=a@b",
+        "Set ```status``` to closed.",
+        "A date, e.g. 19900131, 31-01-1990 12:00, 2027-01-05 09:30:00.123456789 or 20270105093000",
+        "Regulations 2016/679 and 1907/2006, laws such as BWBR0033715, Kamerstuk 2017/18 34 851",
+        "Version 10.0.19041.1 of 2.16.840.1.113883.2.4.6.3, at 192.168.100.200 or +31 20 123 4567",
+        "Limits such as 10000, 100.000.000, 999999999, 10485760 or 2147483647, in 2026-2027",
+        "Request 550e8400-e29b-41d4-a716-446655440000 is at 52.37021573",
+    ],
+)
+def test_harmless_prose_is_published_as_written(text):
+    assert derive_prose(text) == text
+
+
+@pytest.mark.parametrize(
+    ("name", "schema"),
+    [
+        ("topSecret", {"enum": ["yes", "no"], "default": "no"}),
+        ("statusToken", {"enum": ["OPEN", "CLOSED"], "default": "OPEN"}),
+        ("scope", {"enum": ["token:read_all", "token:write_all"]}),
+        ("diagnosis", {"enum": ["840539006", "38341003"], "default": "840539006"}),
+        ("system", {"const": "urn:oid:2.16.840.1.113883.2.4.6.3"}),
+        ("since", {"default": "2020-01-01T00:00:00Z", "pattern": "^[0123456789T:Z-]+$"}),
+        ("paging", {"default": {"size": 20}}),
+        ("fields", {"default": ["name", "born"]}),
+    ],
+)
+def test_codes_and_ordinary_defaults_are_published_as_written(name, schema):
+    data = build(header(name, schema=schema))
+    assert derive(data) == select_published(data, describe(data)) == data
+
+
+@pytest.mark.parametrize("name", ["pageToken", "next_token", "Continuation-Token", "statusToken"])
+def test_cursor_or_code_is_no_credential(name):
+    schema = {"enum": ["abc123def", "other"]} if name == "statusToken" else {}
+    operation = header(name, schema=schema, example="abc123def")
+    data = build(operation | returning({}, example={"nextPageToken": "abc123", "token": "string"}))
+    assert select_published(data, describe(data, subject=None)) == data
 
 
 def test_names_that_look_like_keywords_survive():
@@ -294,11 +402,14 @@ def test_real_description_keeps_its_operations_and_references(external_data, nam
     derived = derive_file(file.read_bytes(), operations, "bsn").data
     assert propose_service(derived).service.operations == operations
     assert derive_file(derived, operations, "bsn") == (derived, ())
+    everything = propose_service(file.read_bytes()).service.operations
+    assert not derive_file(file.read_bytes(), everything, None).findings
     document, references = json.loads(derived), re.findall(r'"\$ref": "#(.*)"', derived.decode())
     assert references and all(follow_pointer(document, each) is not None for each in references)
 
 
 def test_derivation_is_stable():
     """Ledgers have these digests. Another output stops downloads until stewards publish again."""
-    derived = b"".join(map(derive, (OMITTED["schemas"], OMITTED["WSDL"], EXAMPLES["prose"])))
-    assert sha256(derived).hexdigest()[:16] == "8ece353f4c0bba9d"
+    files = OMITTED["schemas"], OMITTED["WSDL"], CREDENTIALS["prose"], *EXAMPLES.values()
+    derived = b"".join(map(derive, files))
+    assert sha256(derived).hexdigest()[:16] == "59a854332ca25e08"
