@@ -16,6 +16,7 @@ from contracts import consortium
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import find_grant_usability_refusal
+from contracts.resident_number import get_patterns
 from ledger.types import NodeId
 from node.admin.server.audit_log import LostChanges
 from node.errors import LocalizedText
@@ -209,7 +210,8 @@ def _check_description(
 ) -> Iterator[HealthCheck]:
     name = f"{department.name}/{dataset.offer.name}"
     try:
-        if select_published(path.read_bytes(), dataset) is not None:
+        patterns = get_patterns(department.node.view())
+        if select_published(path.read_bytes(), dataset, patterns) is not None:
             return
         text = LocalizedText(
             "%(file)s is not the published description of %(name)s", file=path, name=name

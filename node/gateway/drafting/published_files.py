@@ -6,6 +6,8 @@
    makes stewards publish their services again.
 3. The ledger may have the digest of an original instead. That file is served only if it has no
    credentials, such examples or omitted operations.
+4. No file is served whose prose has a resident number. Its provider must remove that, because the
+   patterns can change, and so cannot be part of the derivation.
 """
 
 import threading
@@ -14,6 +16,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache, cached
 
+from common.typed_numbers import mask_numbers
 from contracts.catalogue import Dataset, Description
 from contracts.services import Operation
 from node.gateway.drafting.interfaces import InvalidDescription, is_xml
@@ -36,14 +39,17 @@ class FileWithheld(Exception):
 
 
 class DerivedFile(NamedTuple):
-    """The file to publish, and the `Redactor.findings` in its original."""
+    """The file to publish, the `Redactor.findings` in its original, and its remaining prose."""
 
     data: bytes
     findings: tuple[str, ...]
+    prose: str
 
 
 @cached(
-    LRUCache(CACHE_BYTES, getsizeof=lambda file: len(file.data) + CACHE_BYTES // 1024),
+    LRUCache(
+        CACHE_BYTES, getsizeof=lambda file: len(file.data) + len(file.prose) + CACHE_BYTES // 1024
+    ),
     key=lambda data, *others: sha256(data + repr(others).encode()).digest(),
     lock=threading.Lock(),
 )
@@ -73,11 +79,16 @@ def derive_file(
             f"the published file would be larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish fewer operations.",
         )
-    return DerivedFile(derived, tuple(sorted(first.findings)))
+    return DerivedFile(derived, tuple(sorted(first.findings)), ",".join(first.prose))
 
 
-def select_published(data: bytes, dataset: Dataset | Description) -> bytes | None:
+def select_published(
+    data: bytes, dataset: Dataset | Description, patterns: tuple[str, ...]
+) -> bytes | None:
     """Return the published file, or None if `data` is neither that file nor its original. Blocks.
+
+    Args:
+        patterns: Those of the resident number.
 
     Raises:
         FileWithheld: It is the published file, but must not be served.
@@ -94,9 +105,14 @@ def select_published(data: bytes, dataset: Dataset | Description) -> bytes | Non
         return None
     if is_published and derived.findings:
         raise FileWithheld(f"has {' and '.join(derived.findings)}")
-    if is_published:
-        return data
-    return derived.data if sha256(derived.data).digest() == service.description_digest else None
+    if not is_published and sha256(derived.data).digest() != service.description_digest:
+        return None
+    if mask_numbers(patterns, derived.prose) != derived.prose:
+        raise FileWithheld(
+            "has a resident number in its text (remove it; write a case number like "
+            "nonpersonal:2027-00123)"
+        )
+    return data if is_published else derived.data
 
 
 def compute_digest(data: bytes, operations: tuple[Operation, ...], subject: str | None) -> bytes:

@@ -88,11 +88,13 @@ class Redactor:
 
     Attributes:
         findings: The kinds of content that were removed, and that forbid serving the original.
+        prose: The results of `redact_prose`.
     """
 
     def __init__(self, *, is_about_people: bool) -> None:
         self.is_about_people = is_about_people
         self.findings: set[str] = set()
+        self.prose: list[str] = []
         self._hosts: set[str] = set()
 
     def add_host(self, url: str) -> None:
@@ -126,14 +128,14 @@ class Redactor:
 
     def redact_prose(self, text: str) -> str:
         """Remove credentials and hosts. In a service about people, also remove examples."""
-        text = self.redact_hosts(text)
-        if not self.is_about_people:
-            return text
-        example = _EXAMPLE.search(text)
-        kept = text[: example.start()].rstrip() if example else text
-        kept = "\n\n".join(map(_cut_at_identifier, kept.split("\n\n")))
+        kept = text = self.redact_hosts(text)
+        if self.is_about_people:
+            example = _EXAMPLE.search(text)
+            kept = text[: example.start()].rstrip() if example else text
+            kept = "\n\n".join(map(_cut_at_identifier, kept.split("\n\n")))
         if kept != text:
             self.findings.add(EXAMPLES)
+        self.prose.append(kept)
         return kept
 
 

@@ -188,7 +188,8 @@ async def _service_warnings(
     if data is None:
         return ["the source in node.toml is a table, not a service"]
     try:
-        if await in_thread(select_published, data, description) is None:
+        patterns = get_patterns(department.node.view())
+        if await in_thread(select_published, data, description, patterns) is None:
             return ["the description file that node.toml names is another one; replace it"]
     except FileWithheld as error:
         return [str(error)]

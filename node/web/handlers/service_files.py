@@ -12,6 +12,7 @@ from pathlib import Path
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import list_serving_nodes
+from contracts.resident_number import get_patterns
 from contracts.services import Service
 from node.gateway.drafting.published_files import FileWithheld, select_published
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
@@ -59,9 +60,9 @@ def _read_file(path: Path) -> bytes:
         return file.read(DESCRIPTION_BYTES_MAX + 1)
 
 
-async def _require_published(data: bytes, dataset: Dataset) -> bytes:
+async def _require_published(node: Node, data: bytes, dataset: Dataset) -> bytes:
     try:
-        published = await in_thread(select_published, data, dataset)
+        published = await in_thread(select_published, data, dataset, get_patterns(node.view()))
     except FileWithheld as error:
         raise RpcError("source-failed", str(error)) from None
     if published is None:
@@ -90,7 +91,7 @@ class ServiceFileServer:
                 dataset = get_dataset(department.node.view(), department.name, name)
             if data is None or dataset is None:
                 raise RpcError("no-source", "the provider's node has no source for this service")
-            data = await _require_published(data, dataset)
+            data = await _require_published(department.node, data, dataset)
             for start in range(0, len(data), CHUNK_BYTES):
                 yield data[start : start + CHUNK_BYTES]
 
@@ -114,7 +115,7 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
         try:
             async with asyncio.timeout(DESCRIPTION_BYTES_MAX / TRANSFER_BYTES_PER_S_MIN):
                 data = await read_response(chunks, DESCRIPTION_BYTES_MAX)
-            return await _require_published(data, dataset)
+            return await _require_published(node, data, dataset)
         except RpcError as error:
             errors.append(error)
         except (PeerUnavailable, TimeoutError):

@@ -33,7 +33,7 @@ def derive(data, *, subject="ssn"):
     derived = derive_file(data, description.service.operations, subject).data
     service = replace(description.service, description_digest=sha256(derived).digest())
     for held in (data, derived):
-        assert select_published(held, replace(description, service=service)) == derived
+        assert select_published(held, replace(description, service=service), ()) == derived
     assert propose_service(derived).service.operations == service.operations
     return derived
 
@@ -214,14 +214,14 @@ def cases(**groups):
 def test_original_is_withheld_and_derived_file_is_clean(data, kind):
     subject = "ssn" if kind == "examples" else None
     with pytest.raises(FileWithheld, match=f"has {kind}"):
-        select_published(data, describe(data, subject=subject))
+        select_published(data, describe(data, subject=subject), ())
     derived = derive(data, subject=subject).lower()
     assert b"canar" not in derived and b"dump" not in derived
 
 
 @pytest.mark.parametrize(("data", "kind"), cases(hosts=HOSTS))
 def test_hosts_are_removed_but_do_not_withhold_an_original(data, kind):
-    assert select_published(data, describe(data)) == data
+    assert select_published(data, describe(data), ()) == data
     assert b"canary" not in derive(data)
 
 
@@ -314,7 +314,7 @@ def test_harmless_prose_is_published_as_written(text):
 )
 def test_codes_and_ordinary_defaults_are_published_as_written(name, schema):
     data = build(header(name, schema=schema))
-    assert derive(data) == select_published(data, describe(data)) == data
+    assert derive(data) == select_published(data, describe(data), ()) == data
 
 
 @pytest.mark.parametrize("name", ["pageToken", "next_token", "Continuation-Token", "statusToken"])
@@ -322,7 +322,7 @@ def test_cursor_or_code_is_no_credential(name):
     schema = {"enum": ["abc123def", "other"]} if name == "statusToken" else {}
     operation = header(name, schema=schema, example="abc123def")
     data = build(operation | returning({}, example={"nextPageToken": "abc123", "token": "string"}))
-    assert select_published(data, describe(data, subject=None)) == data
+    assert select_published(data, describe(data, subject=None), ()) == data
 
 
 def test_names_that_look_like_keywords_survive():
@@ -390,9 +390,9 @@ def test_soap_client_builds_the_same_message_from_the_derived_file():
 def test_file_that_cannot_be_examined_is_withheld():
     description = describe(build())
     service = replace(description.service, description_digest=sha256(b"%PDF").digest())
-    assert select_published(b"%PDF", description) is None
+    assert select_published(b"%PDF", description, ()) is None
     with pytest.raises(FileWithheld, match="cannot be examined"):
-        select_published(b"%PDF", replace(description, service=service))
+        select_published(b"%PDF", replace(description, service=service), ())
 
 
 @pytest.mark.parametrize("name", ["govstack-consent", "nl-brk", "nl-brp-personen", "nl-documenten"])
@@ -413,3 +413,13 @@ def test_derivation_is_stable():
     files = OMITTED["schemas"], OMITTED["WSDL"], CREDENTIALS["prose"], *EXAMPLES.values()
     derived = b"".join(map(derive, files))
     assert sha256(derived).hexdigest()[:16] == "59a854332ca25e08"
+
+
+@pytest.mark.parametrize("subject", ["ssn", None])
+def test_file_with_a_resident_number_in_its_prose_is_not_served(subject):
+    patterns = ("SYN-[0-9]{4}",)
+    data = build({"description": "Try it with resident SYN-0002."})
+    with pytest.raises(FileWithheld, match="has a resident number"):
+        select_published(data, describe(data, subject=subject), patterns)
+    marked = data.replace(b"resident ", b"nonpersonal:")
+    assert select_published(marked, describe(marked, subject=subject), patterns) == marked
