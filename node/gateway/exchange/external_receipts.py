@@ -49,7 +49,8 @@ from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.exchange.vault.journals import PendingEntry
-from node.gateway.exchange.vault.subjects import SubjectLimitExceeded, TagKey
+from node.gateway.exchange.vault.subject_counts import SubjectLimitExceeded
+from node.gateway.exchange.vault.subjects import TagKey
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread

@@ -8,19 +8,26 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from support.bulk_pair import BulkPair
+from support.grants import grant_seen_by
 from support.in_process_cluster import get_recovery_key
-from support.node_pair import catch_up, create_grant, exchange_for_case
+from support.node_pair import PURPOSE, catch_up, create_grant, exchange_for_case
 from support.residents import ADA
 from support.sibling_cluster import DESK, FIRST, SECOND, Siblings, run
 
+from contracts.grants import GrantAmend, GrantApprove
 from contracts.limits import Limits
 from node.admin.backup import create_backup, restore_vault
-from node.admin.dev import _set_up_sample_grant
+from node.admin.dev import _PEOPLE, _set_up_sample_grant, _submit
 from node.config import load_config
+from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.shared_usage import SharedUsage
+from node.gateway.exchange.provider.subject_census import SubjectCensus
 from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.subject_counts import SubjectCounter, SubjectLimitExceeded
+from node.replication.storage.scoped_store import ScopedStore
 from node.system.threads import in_thread
 
 pytestmark = pytest.mark.slow
@@ -63,6 +70,16 @@ class Grants:
                 person = f"SYN-{next(_numbers):06}" if name == "subjects" else ADA
                 served[name] += await self.look_up(name, person)
         return set(served.values())
+
+    async def limit_subjects(self, subjects_max: int) -> None:
+        nodes, grant_id = self._nodes, self.ids["subjects"]
+        grant = grant_seen_by(nodes[DESK], grant_id)
+        terms = replace(grant.request, limits=Limits(subjects_max=subjects_max))
+        await _submit(nodes[DESK], "grant.amend", GrantAmend(grant_id, terms), None)
+        await _submit(
+            nodes[FIRST], "grant.approve", GrantApprove(grant_id, grant.version + 1), None
+        )
+        await catch_up(nodes.pair(FIRST))
 
 
 async def back_up(nodes: Siblings, name: str) -> None:
@@ -182,5 +199,86 @@ def test_burst_gets_exactly_the_limit(tmp_path: Path) -> None:
         for name in grants.ids:
             people = [f"SYN-{number:06}" if name == "subjects" else ADA for number in range(8)]
             assert sum(await asyncio.gather(*(grants.look_up(name, x) for x in people))) == 5
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("counter", ["upgraded", "restored", "sibling", "sibling with copies"])
+def test_persons_whom_previous_release_refused_do_not_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, counter: str
+) -> None:
+    prepare = ScopedStore.prepare
+
+    def prepare_without_counts(store, scope, table, values, **options):
+        return (
+            {} if table.startswith("counted-") else prepare(store, scope, table, values, **options)
+        )
+
+    def refuse_as_in_a_burst(*_, subjects_max):
+        raise SubjectLimitExceeded(subjects_max, is_provisional=True)
+
+    async def scenario(nodes: Siblings) -> None:
+        grants = await Grants().create(nodes, 2)
+        with monkeypatch.context() as previous_release:
+            previous_release.setattr(ScopedStore, "prepare", prepare_without_counts)
+            previous_release.setattr(SubjectCensus, "update", lambda *_: asyncio.sleep(0))
+            assert await grants.look_up("subjects", ADA)
+            previous_release.setattr(SubjectCounter, "reserve", refuse_as_in_a_burst)
+            assert not any([await grants.look_up("subjects", f"SYN-90000{n}") for n in range(2)])
+            assert grant_seen_by(nodes[DESK], grants.ids["subjects"]).exchanges == 3
+            await back_up(nodes, FIRST)
+            if counter == "sibling with copies":
+                await nodes.start(SECOND)
+                await nodes[SECOND].usage_indexer.unindexed.poll()
+                await nodes.stop(SECOND)
+            await nodes.stop(FIRST)
+        await nodes.start(SECOND if counter == "sibling with copies" else FIRST)
+        if counter == "restored":
+            await restore(nodes, FIRST)
+        elif counter == "sibling":
+            await nodes.start(SECOND)
+            await nodes.stop(FIRST)
+        assert await grants.look_up("subjects", ADA)
+        assert await grants.look_up("subjects", "SYN-900001")
+        assert not await grants.look_up("subjects", "SYN-900000")
+
+    run(tmp_path, scenario)
+
+
+def test_counted_persons_are_served_beyond_the_limit_unless_it_was_lowered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        grants = await Grants().create(nodes, 2)
+        with monkeypatch.context() as unaware:  # like two nodes that each count for themselves
+            unaware.setattr(SubjectCounter, "reserve", lambda *_, **__: None)
+            for person in (ADA, "SYN-900000", "SYN-900001"):
+                assert await grants.look_up("subjects", person)
+        await grants.limit_subjects(2)
+        assert await grants.look_up("subjects", ADA)
+        assert not await grants.look_up("subjects", "SYN-900002")
+        await grants.limit_subjects(1)
+        assert not await grants.look_up("subjects", ADA)
+        await nodes.start(SECOND)
+        await nodes.stop(FIRST)
+        assert not await grants.look_up("subjects", ADA), "it never served the higher limit"
+
+    run(tmp_path, scenario)
+
+
+def test_limit_on_rows_of_exports_holds_across_failover(tmp_path: Path) -> None:
+    async def scenario(nodes: Siblings) -> None:
+        limits = Limits(rows_max=3 * len(_PEOPLE) - 1)
+        grant_id = await create_grant(nodes.pair(FIRST), limits=limits, modes=("export",))
+        await catch_up(nodes.pair(FIRST))
+        query = {"all": True, "format": "csv"}
+        request = DataRequest(grant_id, PURPOSE, "case", query, ("name",), "tester")
+        (await nodes[DESK].consumer.export(request)).close()
+        await nodes.start(SECOND)
+        await nodes.stop(FIRST)
+        (await nodes[DESK].consumer.export(request)).close()
+        with pytest.raises(ExchangeRefused) as refused:
+            await nodes[DESK].consumer.export(request)
+        assert refused.value.code == "rows-exhausted"
 
     run(tmp_path, scenario)

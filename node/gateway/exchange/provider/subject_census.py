@@ -1,25 +1,33 @@
 """Counts the data subjects in a grant's receipts, whichever of the provider's nodes served them.
 
 The ledger lists every receipt, so no restart, restore or failover can hide one. Its tags come from
-the vault or from a sibling. Until either has them, it counts with the rounded number of subjects
-that it states.
+the vault or from a sibling, or else from the vault's copy of a sibling's tags. Until they are
+found, it counts with the rounded number of subjects that it states.
+
+The receipt of a refusal also tags the persons who did not fit the limit. They do not count.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
 
+from contracts.exchanges import list_tags
 from contracts.grants import Grant, get_grant
+from contracts.ledger_reader import GrantTracker
 from contracts.periods import GrantPeriod, get_grant_periods
-from contracts.usage_index_proofs import GrantProgress, iter_pending_receipts
+from contracts.state import grant_events_list
+from contracts.usage_index_proofs import GrantProgress, PendingReceipt, iter_pending_receipts
 from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.timestamps import LATEST_MS
 from ledger.types import Hash, Natural
+from node.gateway.exchange.openings import list_named_tags
 from node.gateway.exchange.provider.sibling_calls import MESSAGE_BYTES_MAX, Siblings
 from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.entries import ProviderEntry
 from node.gateway.exchange.vault.grant_usage import CACHED_GRANTS_MAX
 from node.replication.peers.rpc import ResponsePart
 from node.replication.runtime.node import Node
@@ -115,8 +123,8 @@ class SubjectCensus:
         """Handle the `counted-tags` RPC."""
         async with self._siblings.receive(sender, body, _REQUEST) as request:
             scope = Scope(request.grant_id, request.period)
-            found = await in_thread(lambda: [self._find(scope, x) for x in request.exchange_ids])
-        response = encode_for_peer(tuple(found), self._node.rules)
+            found = await in_thread(self._find_counted, scope, request.exchange_ids)
+        response = encode_for_peer(tuple(map(found.get, request.exchange_ids)), self._node.rules)
         for offset in range(0, len(response), PART_BYTES_MAX):
             yield response[offset : offset + PART_BYTES_MAX]
 
@@ -133,40 +141,66 @@ class SubjectCensus:
                 pairs = zip(request.exchange_ids, response, strict=False)
                 found = {exchange_id: tags for exchange_id, tags in pairs if tags is not None}
                 await in_thread(self._counter.add, scope, found)
-                missing = {key: count for key, count in missing.items() if key not in found}
+                missing = {key: each for key, each in missing.items() if key not in found}
+        if missing:
+            missing = await in_thread(self._count_copies, scope, missing)
         if not missing:
             complete_lines = cursor.complete_lines if cursor.unknown else position.line
             return _Cursor(position, complete_lines, cursor.unknown, cursor.asked)
         all_asked = cursor.asked & asked if cursor.unknown else frozenset(asked)
-        unknown = cursor.unknown + sum(missing.values())
+        unknown = cursor.unknown + sum(each.receipt.subjects for each in missing.values())
         return _Cursor(position, cursor.complete_lines, unknown, all_asked)
 
     def _count_locally(
         self, grant: Grant, scope: Scope, start: GrantProgress
-    ) -> tuple[dict[bytes, int], GrantProgress]:
+    ) -> tuple[dict[bytes, PendingReceipt], GrantProgress]:
         """Count a batch of receipts from the vault. Blocking.
 
         Returns:
-            The stated subjects of those that it lacks, by exchange id, and the position after it.
+            Those that it lacks, by exchange id, and the position after it.
         """
         used = self._locate_period(grant, scope.period)
         if start.line < used.first_line:
             start = GrantProgress(used.first_line)
-        found: dict[bytes, Sequence[bytes]] = {}
-        missing: dict[bytes, int] = {}
+        batch: dict[bytes, PendingReceipt] = {}
         subjects, position = 0, start
         steps = iter_pending_receipts(self._node.store.get, grant, used, start, LATEST_MS)
         while subjects < BATCH_SUBJECTS_MAX and (step := next(steps, None)):
             pending, position = step
-            if pending is not None:
-                receipt = pending.receipt
-                subjects += receipt.subjects
-                if (tags := self._find(scope, receipt.exchange_id)) is not None:
-                    found[receipt.exchange_id] = tags
-                elif receipt.subjects:
-                    missing[receipt.exchange_id] = receipt.subjects
+            if pending is not None and pending.receipt.subjects:
+                subjects += pending.receipt.subjects
+                batch[pending.receipt.exchange_id] = pending
+        for version in {each.terms.version for each in batch.values()}:
+            self._counter.note_limit(scope, self._get_limit(grant, version))
+        found = self._find_counted(scope, batch)
         self._counter.add(scope, found)
-        return missing, position
+        return {key: each for key, each in batch.items() if key not in found}, position
+
+    def _count_copies(
+        self, scope: Scope, receipts: dict[bytes, PendingReceipt]
+    ) -> dict[bytes, PendingReceipt]:
+        """Count receipts from copies of the siblings' tags, and return the rest. Blocking.
+
+        A copy shows a refusal only if the persons whom the lookup named did not fit.
+        """
+        found: dict[bytes, Sequence[bytes]] = {}
+        for exchange_id, pending in receipts.items():
+            if copy := self._vault.exchange_tags.get(exchange_id):
+                was_refused = pending.terms.mode == "lookup" and copy.named == ()
+                found[exchange_id] = () if was_refused else copy.opening.tags
+        self._counter.add(scope, found)
+        return {key: each for key, each in receipts.items() if key not in found}
+
+    def _get_limit(self, grant: Grant, version: int) -> int:
+        """Return the `subjects_max` of a grant version that has receipts. Blocking."""
+        if version == grant.version:
+            return grant.request.limits.subjects_max
+        tracker = GrantTracker()
+        for record in self._node.view().listed_records(grant_events_list(grant.grant_id)):
+            tracker.apply(record.signed)
+        terms = tracker.get_version(grant.grant_id, version)
+        assert terms is not None, "the version of a receipt exists"
+        return terms.limits.subjects_max
 
     def _locate_period(self, grant: Grant, period: int) -> GrantPeriod:
         """Return where the receipts under a period's keys start. They can precede the period."""
@@ -177,8 +211,19 @@ class SubjectCensus:
         starts = [each.first_line for each in periods if set(each.epochs) & set(epochs)]
         return GrantPeriod(period, min([grant.receipts.count, *starts]), epochs)
 
-    def _find(self, scope: Scope, exchange_id: bytes) -> Sequence[bytes] | None:
-        counted = self._counter.get_counted(scope, exchange_id)
-        if counted is None and (tags := self._vault.exchange_tags.get(exchange_id)):
-            return tags.opening.tags
-        return counted
+    def _find_counted(self, scope: Scope, ids: Iterable[bytes]) -> dict[bytes, Collection[bytes]]:
+        """Return the tags that count for the exchanges that this node counted or served. Blocking.
+
+        The counter lacks reports, and exchanges from 0.5.0, before a crash or without a limit. Of
+        their tags, those count that the vault has stored.
+        """
+        list_stored = cache(partial(self._vault.subjects.list_tags, scope))  # slow
+        found: dict[bytes, Collection[bytes]] = {}
+        for exchange_id in ids:
+            if (counted := self._counter.get_counted(scope, exchange_id)) is not None:
+                found[exchange_id] = counted
+            elif isinstance(entry := self._vault.entries.get(exchange_id), ProviderEntry):
+                named = set(list_named_tags(self._vault, self._node.view(), exchange_id))
+                tags = list_tags(entry.subjects)
+                found[exchange_id] = [tag for tag in tags if tag in named or tag in list_stored()]
+        return found

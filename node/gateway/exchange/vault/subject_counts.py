@@ -1,5 +1,6 @@
 """The distinct data subjects of each grant and period, for grants that limit their number."""
 
+import sys
 import threading
 from collections import deque
 from collections.abc import Collection, Mapping
@@ -32,11 +33,13 @@ class SubjectCount(msgspec.Struct, frozen=True, array_like=True):
         known: Number of distinct tags. Each tag key of the period gives a person another tag.
         unknown: The most persons that the receipts can have whose tags this node lacks.
         complete_lines: Number of the grant's receipt lines before the first such receipt.
+        highest_limit: The highest `subjects_max` under which the scope was used.
     """
 
     known: int = 0
     unknown: int = 0
     complete_lines: int = 0
+    highest_limit: int = 0
 
 
 @dataclass(slots=True)
@@ -63,7 +66,9 @@ class SubjectCounter:
     ) -> None:
         """Reserve all subjects of an exchange until `confirm` or `refund`.
 
-        If a new grant version lowers the limit below the known count, all subjects are refused.
+        Subjects who are already counted fit even if the count exceeds the limit, as it can after
+        nodes have counted separately. But if a new grant version has lowered the limit below the
+        known count, all subjects are refused.
 
         Args:
             exchange_id: None to count the subjects at once.
@@ -76,12 +81,14 @@ class SubjectCounter:
             own = _Reservation(scope)
             if exchange_id is not None:
                 own = self._reservations.setdefault(exchange_id, own)
-            count, new = self.get_count(scope), self._select_new(scope, tags)
-            used = count.known + (count.unknown if new else 0)
-            reserved = [each.tags for each in self._reservations.values() if each.scope == scope]
-            if used + len(new | self._select_new(scope, set().union(*reserved))) > subjects_max:
-                would_fit = used + len(new) <= subjects_max
-                raise SubjectLimitExceeded(subjects_max, is_provisional=would_fit)
+            count = self._note_limit(scope, subjects_max)
+            if subjects_max < min(count.known, count.highest_limit):
+                raise SubjectLimitExceeded(subjects_max, is_provisional=False)
+            if new := self._select_new(scope, tags):
+                room = subjects_max - count.known - count.unknown
+                held = [each.tags for each in self._reservations.values() if each.scope == scope]
+                if len(new | self._select_new(scope, set().union(*held))) > room:
+                    raise SubjectLimitExceeded(subjects_max, is_provisional=len(new) <= room)
             own.tags = frozenset(tags)
             if exchange_id is None:
                 self._add_tags(scope, tags, {})
@@ -113,6 +120,11 @@ class SubjectCounter:
         with self._lock:
             self._add_exchanges(scope, exchanges)
 
+    def note_limit(self, scope: Scope, subjects_max: int) -> None:
+        """Record that a scope was used under a limit, or under none if it is 0."""
+        with self._lock:
+            self._note_limit(scope, subjects_max or sys.maxsize)
+
     def get_count(self, scope: Scope) -> SubjectCount:
         """Return the count of a scope, without reservations."""
         stored = self._scoped.get(scope, "counted-total", b"")
@@ -127,6 +139,13 @@ class SubjectCounter:
     def save(self) -> None:
         """Write the changes to disk."""
         self._scoped.write({})
+
+    def _note_limit(self, scope: Scope, limit: int) -> SubjectCount:
+        count = self.get_count(scope)
+        if limit > count.highest_limit:
+            count = replace(count, highest_limit=limit)
+            self._scoped.stage(self._prepare_count(scope, count))
+        return count
 
     def _add_confirmed(self) -> None:
         while self._confirmed:

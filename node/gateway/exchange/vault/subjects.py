@@ -11,8 +11,7 @@ from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.gateway.exchange.vault.documents import DocumentStore, search_term
-from node.gateway.exchange.vault.subject_counts import SubjectCounter
-from node.gateway.exchange.vault.subject_counts import SubjectLimitExceeded as SubjectLimitExceeded
+from node.gateway.exchange.vault.subject_counts import SubjectCounter, SubjectLimitExceeded
 from node.replication.storage.scope_schedule import Scope
 from node.replication.storage.scoped_store import ScopedStore
 from node.system.threads import in_thread
@@ -56,6 +55,7 @@ class SubjectStore:
         self.counter = SubjectCounter(scoped)
         self._lock = threading.Lock()
         # The subjects of the exchanges in progress, and those of them who are in no receipt yet.
+        # Unlike the counter's reservations, these decide which tags stay stored, under any grant.
         self._pending_subjects: dict[bytes, tuple[TagKey, set[bytes]]] = {}
         self._refundable_subjects: set[bytes] = set()
 
@@ -73,6 +73,10 @@ class SubjectStore:
             if (tag := self._get_tag(scope, public_key + identifier.encode())) is not None:
                 return tag.proof or None
         return None
+
+    def list_tags(self, scope: Scope) -> set[bytes]:
+        """Return the tags on disk. They lack those that a limit on subjects refused. Blocking."""
+        return {content[:TAG_BYTES] for content in self._scoped.values(scope, "subject") if content}
 
     def tag(
         self,
@@ -140,9 +144,10 @@ class SubjectStore:
             del self._pending_subjects[exchange_id]
 
     async def refund(self, exchange_id: bytes) -> None:
-        """Stop counting the subjects that only an exchange without a receipt has added.
+        """Forget the subjects that only an exchange without a receipt has added.
 
-        Otherwise the remaining quota would tell the consumer whom its read had found.
+        Otherwise the remaining quota, or the time that a stored tag saves, would tell the consumer
+        whom its read had found.
         """
         if exchange_id in self._pending_subjects:
             with suppress(Unavailable):  # the store raises an alarm

@@ -21,7 +21,8 @@ from node.gateway.exchange.vault.entries import (
 )
 from node.gateway.exchange.vault.grant_usage import FieldUsage
 from node.gateway.exchange.vault.journals import PendingEntry, UnfinishedExchange
-from node.gateway.exchange.vault.subjects import SubjectLimitExceeded, SubjectTag, TagKey
+from node.gateway.exchange.vault.subject_counts import SubjectLimitExceeded
+from node.gateway.exchange.vault.subjects import SubjectTag, TagKey
 from node.replication.credentials.identity import create_identity
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage import group_commit
