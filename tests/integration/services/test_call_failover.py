@@ -66,6 +66,17 @@ async def grant_with_separate_limit_stays_at_one_node(nodes: TwoProviderNodes) -
     assert sorted(await nodes.count_served(10, CERTIFICATE)) == [0, 10]
 
 
+async def limit_on_bytes_holds_across_failover(nodes: TwoProviderNodes) -> None:
+    nodes.service.respond = lambda _: Reply({"text": "x" * 1_000})
+    await nodes.grant(limits=Limits(size_bytes_max=3_900))
+    preferred = nodes.providers[(await nodes.count_served(2, CERTIFICATE)).index(2)]
+    served = preferred.provider.served
+    preferred.node.in_maintenance = True
+    assert [await nodes.call(CERTIFICATE) for _ in range(2)] == [200, "bytes-exhausted"]
+    assert preferred.provider.served == served
+    preferred.node.in_maintenance = False
+
+
 async def write_moves_from_draining_node(nodes: TwoProviderNodes) -> None:
     await nodes.grant()
     nodes.service.received.clear()
@@ -105,6 +116,7 @@ def test_calls_are_spread_and_fail_over(tmp_path: Path, monkeypatch: pytest.Monk
             await grant_with_separate_limit_stays_at_one_node(nodes)
             await write_moves_from_draining_node(nodes)
             await only_get_is_repeated_after_lost_response(nodes)
+            await limit_on_bytes_holds_across_failover(nodes)
 
     with services.registry_service() as service:
         event_loop.run(main(service))
