@@ -419,7 +419,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "node.gateway.exchange.messages",
         "node.gateway.exchange.subject_tags",
         "node.gateway.exchange.provider.shared_usage:GrantUsage",
-        "node.gateway.exchange.vault.grant_usage:Tally",
+        "node.gateway.exchange.vault.grant_usage:Subtotal",
         "node.gateway.exchange.provider.subject_census:CountedTagsRequest",
         "contracts.usage_index_proofs:OpenedTags",
         "node.privacy.access_logs.access_log:AccessDetailsRequest AccessDetails AccessLogResponse",

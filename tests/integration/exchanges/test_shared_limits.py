@@ -42,8 +42,8 @@ class Grants:
         self._nodes, self.ids = nodes, {}
         probe = await create_grant(nodes.pair(FIRST), limits=Limits(size_bytes_max=10**6))
         await exchange_for_case(nodes.pair(FIRST), ADA, case="case", by=probe)
-        [tally] = nodes[FIRST].vault.tallies.get(probe, 1)
-        self.row_bytes = tally.exact.size_bytes
+        [subtotal] = nodes[FIRST].vault.subtotals.get(probe, 1)
+        self.row_bytes = subtotal.exact.size_bytes
         for name, limits in {
             "rows": Limits(rows_max=size),
             "bytes": Limits(size_bytes_max=size * self.row_bytes),
@@ -157,7 +157,7 @@ def test_totals_of_previous_release_are_taken_as_exact(tmp_path: Path) -> None:
         with closing(Vault(config.path(config.node.spool) / "vault", identity)) as vault:
             storage, total = vault._storage, json.dumps([2, 2 * grants.row_bytes]).encode()
             for name in ("rows", "bytes"):
-                digest = vault.tallies._hash(grants.ids[name], 1)
+                digest = vault.subtotals._hash(grants.ids[name], 1)
                 old = storage.cipher.encrypt(b"l" + digest, total)
                 storage.store.write({b"l" + digest: old}, [b"c" + digest])
         await nodes.start(FIRST)

@@ -19,7 +19,7 @@ from contracts.limits import Counts
 from contracts.refusals import Refusal
 from node.gateway.exchange.provider.shared_usage import SharedUsage, limits_amounts, needs_sharing
 
-UNTALLIED = "; receipts whose exact amounts the provider's node lacks count at their rounded ones"
+UNACCOUNTED = "; receipts whose exact amounts the provider lacks count at their rounded ones"
 
 
 @dataclass(slots=True)
@@ -121,18 +121,18 @@ class Reservations:
         has_asked = False
         while True:
             account = self._accounts.get(grant.grant_id) or _Account(0)
-            exact, untallied = self._usage.get(grant)
+            exact, unaccounted = self._usage.get(grant)
             exact = exact.plus(amount).plus(account.unsettled if with_unsettled else Counts())
             if (refusal := _find_quota_refusal(grant, exact)) is not None:
                 return refusal
-            if (refusal := _find_quota_refusal(grant, exact.plus(untallied))) is None:
+            if (refusal := _find_quota_refusal(grant, exact.plus(unaccounted))) is None:
                 return None
-            if account.unsettled.exchanges:  # the untallied receipts may be this node's own
+            if account.unsettled.exchanges:  # the unaccounted receipts may be this node's own
                 await account.settled.wait()
             elif has_asked:
-                return Refusal(refusal.code, refusal.detail + UNTALLIED)
+                return Refusal(refusal.code, refusal.detail + UNACCOUNTED)
             else:
-                await self._usage.exchange_tallies(grant)
+                await self._usage.exchange_subtotals(grant)
                 has_asked = True
 
 

@@ -2,10 +2,10 @@
 
 The ledger has every receipt, but only with rounded amounts. The rules:
 
-1. Each node keeps a `Tally` of its certified receipts: their rounded and their exact amounts.
-2. Siblings exchange all tallies that they know: after each exchange, and when one of them appears.
-3. What the ledger has beyond the tallies counts at its rounded amount, which is never too low. So a
-   lost message, a crash or a restore can only make a node count too much.
+1. Each node keeps a `Subtotal` of its certified receipts: their rounded and their exact amounts.
+2. Siblings exchange all subtotals that they know: after each exchange, and when one appears.
+3. What the ledger has beyond the subtotals counts at its rounded amount, which is never too low. So
+   a lost message, a crash or a restore can only make a node count too much.
 4. A node with siblings catches up with the ledger before it admits an exchange.
 
 Subjects are counted by the `SubjectCensus`, at the same moments.
@@ -32,7 +32,7 @@ from node.gateway.exchange.provider.sibling_calls import Siblings
 from node.gateway.exchange.provider.subject_census import SubjectCensus
 from node.gateway.exchange.subject_tags import TagKeys
 from node.gateway.exchange.vault import Vault
-from node.gateway.exchange.vault.grant_usage import Tally
+from node.gateway.exchange.vault.grant_usage import Subtotal
 from node.replication.peers.rpc import ResponsePart, RpcError
 from node.replication.runtime.department_rpc import RPC_TIMEOUT_S, list_siblings
 from node.replication.runtime.node import Node
@@ -51,24 +51,24 @@ RETRY_S = 5.0
 
 
 class GrantUsage(Format, frozen=True):
-    """Body of the `grant-usage` RPC: the tallies that the sender knows. So is the response."""
+    """Body of the `grant-usage` RPC: the subtotals that the sender knows. So is the response."""
 
     grant_id: Hash
     version: Natural
-    tallies: tuple[Tally, ...]
+    subtotals: tuple[Subtotal, ...]
 
 
 _USAGE: Decoder[GrantUsage] = Decoder(GrantUsage, what="grant usage", bytes_max=64 * 1024)
-_TALLIES: Decoder[tuple[Tally, ...]] = Decoder(
-    tuple[Tally, ...], what="tallies", bytes_max=64 * 1024
+_SUBTOTALS: Decoder[tuple[Subtotal, ...]] = Decoder(
+    tuple[Subtotal, ...], what="subtotals", bytes_max=64 * 1024
 )
 
 
 class Usage(NamedTuple):
-    """The exact amounts of the tallied receipts, and the rounded ones of all others."""
+    """The exact amounts of the receipts in subtotals, and the rounded ones of all others."""
 
     exact: Counts
-    untallied: Counts
+    unaccounted: Counts
 
 
 def limits_amounts(grant: Grant) -> bool:
@@ -95,7 +95,7 @@ class SharedUsage:
         self._siblings = Siblings(node, department, vault)
         self.census = SubjectCensus(node, self._siblings, vault)
         self._started_ms = node.ledger_clock.now_ms()
-        # A restored node starts a new tally, because its siblings may know more of the old one.
+        # A restored node starts a new subtotal, because its siblings may know more of the old one.
         gaps = vault.restore_state.list_gaps()
         self._owner = f"{node.identity.node_id.hex()}/{gaps[-1].until_ms if gaps else 0}"
         self._responsive: frozenset[bytes] | None = None
@@ -110,18 +110,18 @@ class SharedUsage:
 
     def get(self, grant: Grant) -> Usage:
         """Return the rows and bytes that a grant version has used, as far as this node knows."""
-        tallies = self._vault.tallies.get(grant.grant_id, grant.version)
-        exact = reduce(Counts.plus, (each.exact for each in tallies), Counts())
-        rounded = reduce(Counts.plus, (each.rounded for each in tallies), Counts())
+        subtotals = self._vault.subtotals.get(grant.grant_id, grant.version)
+        exact = reduce(Counts.plus, (each.exact for each in subtotals), Counts())
+        rounded = reduce(Counts.plus, (each.rounded for each in subtotals), Counts())
         return Usage(exact, self.reload(grant).used().minus(rounded))
 
     def record(self, grant: Grant, exact: Counts, receipt: Receipt | None) -> None:
-        """Add a certified receipt to this node's tally, or an amount that its receipt omits."""
+        """Add a certified receipt to this node's subtotal, or an amount that its receipt omits."""
         if limits_amounts(grant):
             rounded = Counts() if receipt is None else Counts(1, receipt.rows, receipt.size_bytes)
             with suppress(Unavailable):  # rule 3 applies, and the store raises an alarm
-                tally = Tally(self._owner, rounded, exact)
-                self._vault.tallies.add(grant.grant_id, grant.version, tally)
+                subtotal = Subtotal(self._owner, rounded, exact)
+                self._vault.subtotals.add(grant.grant_id, grant.version, subtotal)
         if needs_sharing(grant):
             self._unshared[grant.grant_id] = 0.0
             self._has_changed.set()
@@ -141,26 +141,26 @@ class SharedUsage:
         except TimeoutError:
             raise RpcError("not-ready", "the provider's node is counting the grant's use") from None
 
-    async def exchange_tallies(self, grant: Grant) -> bool:
-        """Exchange tallies with the responsive siblings. Return False if one of them failed."""
-        known = self._vault.tallies.get(grant.grant_id, grant.version)
+    async def exchange_subtotals(self, grant: Grant) -> bool:
+        """Exchange subtotals with the responsive siblings. Return False if one of them failed."""
+        known = self._vault.subtotals.get(grant.grant_id, grant.version)
         request = GrantUsage(grant.grant_id, grant.version, known)
         siblings = self._siblings.list_responsive()
-        calls = (self._siblings.call(each, USAGE_METHOD, request, _TALLIES) for each in siblings)
+        calls = (self._siblings.call(each, USAGE_METHOD, request, _SUBTOTALS) for each in siblings)
         responses = await asyncio.gather(*calls)
         for response in filter(None, responses):
-            self._vault.tallies.merge(grant.grant_id, grant.version, response)
+            self._vault.subtotals.merge(grant.grant_id, grant.version, response)
         return None not in responses
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `grant-usage` RPC. The sender may be stopping, so fetch its tags now."""
         async with self._siblings.receive(sender, body, _USAGE) as usage:
-            self._vault.tallies.merge(usage.grant_id, usage.version, usage.tallies)
+            self._vault.subtotals.merge(usage.grant_id, usage.version, usage.subtotals)
             grant = get_grant(self._node.executed_view(), usage.grant_id)
             if grant is not None and grant.request.limits.subjects_max:
                 await self.catch_up(grant)
                 await self._store_subjects(grant)
-            response = self._vault.tallies.get(usage.grant_id, usage.version)
+            response = self._vault.subtotals.get(usage.grant_id, usage.version)
         yield encode_for_peer(response, self._node.rules)
 
     async def run(self) -> None:
@@ -198,7 +198,7 @@ class SharedUsage:
         grant = get_grant(self._node.executed_view(), grant_id)
         assert grant is not None, "grants are never deleted"
         await self._adopt_charges(grant)
-        is_shared = await self.exchange_tallies(grant)
+        is_shared = await self.exchange_subtotals(grant)
         if grant.request.limits.subjects_max:
             await self.census.update(grant_id)
             await self._store_subjects(grant)
@@ -228,14 +228,14 @@ class SharedUsage:
             await anext(heights, None)
 
     async def _adopt_charges(self, grant: Grant) -> None:
-        """Turn the total in a vault of 0.5.0 into a tally of the receipts that this node served."""
-        store, owner = self._vault.tallies, self._node.identity.node_id.hex()
+        """Turn the total in a vault of 0.5.0 into the subtotal of this node's receipts."""
+        store, owner = self._vault.subtotals, self._node.identity.node_id.hex()
         if (charges := store.get_charges(grant.grant_id, grant.version)) is None:
             return
         async with self._adoption_lock:  # it reads all receipts, which must occupy only one thread
             if all(each.owner != owner for each in store.get(grant.grant_id, grant.version)):
                 rounded = await in_thread(self._sum_earlier_receipts, grant)
-                store.merge(grant.grant_id, grant.version, [Tally(owner, rounded, charges)])
+                store.merge(grant.grant_id, grant.version, [Subtotal(owner, rounded, charges)])
 
     def _sum_earlier_receipts(self, grant: Grant) -> Counts:
         durable = get_grant(self._node.view(), grant.grant_id)

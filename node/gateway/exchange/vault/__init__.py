@@ -26,7 +26,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `y` exchange id       | plaintext: the scope of its copied tags                       |
 | `o` commitment        | plaintext: the scope of a write's call                        |
 | `f` H(grant)          | `FieldUsage` as JSON                                          |
-| `c` H(grant, version) | a `Tally` of rows and bytes for each node of the department   |
+| `c` H(grant, version) | a `Subtotal` of rows and bytes for each sibling and this node |
 | `l` H(grant, version) | written by 0.5.0: this node's exact rows and bytes, as JSON   |
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
 | `m` H(source)         | the latest scans of a table's identifiers, with its odd cells |
@@ -51,7 +51,7 @@ from node.gateway.exchange.vault.alarms import AlarmStore
 from node.gateway.exchange.vault.documents import DocumentStore
 from node.gateway.exchange.vault.entries import EntryStore
 from node.gateway.exchange.vault.exchange_tags import ExchangeTagStore
-from node.gateway.exchange.vault.grant_usage import FieldUsageStore, TallyStore
+from node.gateway.exchange.vault.grant_usage import FieldUsageStore, SubtotalStore
 from node.gateway.exchange.vault.journals import ExchangeJournal, RevocationJournal, WriteJournal
 from node.gateway.exchange.vault.progress import ProgressStore
 from node.gateway.exchange.vault.restore_state import RestoreState
@@ -173,7 +173,7 @@ class Vault:
         # How grants were used.
         self.field_usage = FieldUsageStore(storage, identity)
         self.alarms = AlarmStore(store, alarms or Alarms())
-        self.tallies = TallyStore(storage, identity)
+        self.subtotals = SubtotalStore(storage, identity)
         # What must not be released until a steward has answered.
         self.unchecked_fields = UncheckedFieldStore(storage)
         # Where to continue after a restart or a restore.

@@ -29,7 +29,7 @@ class FieldUsage(NamedTuple):
 
 
 CACHED_GRANTS_MAX = 4_096
-"""Maximum number of grants whose field usage, or whose tallies, are cached in memory."""
+"""Maximum number of grants whose field usage, or whose subtotals, are cached in memory."""
 
 
 class FieldUsageStore:
@@ -78,11 +78,11 @@ class FieldUsageStore:
         return b"f" + self._identity.derive("fields", grant_id)
 
 
-class Tally(Format, frozen=True):
-    """The sums over some receipts of one grant version. No receipt is in two owners' tallies.
+class Subtotal(Format, frozen=True):
+    """The sums over some receipts of one grant version. No receipt is in two owners' subtotals.
 
     Attributes:
-        owner: Names the node that served them. Only that node adds to the tally.
+        owner: Names the node that served them. Only that node adds to the subtotal.
         rounded: The amounts that the receipts state.
         exact: The rows and bytes that count against the grant's limits.
     """
@@ -92,35 +92,35 @@ class Tally(Format, frozen=True):
     exact: Counts
 
 
-class TallyStore:
-    """Stores the tallies of all nodes of the department. Each change starts a write at once."""
+class SubtotalStore:
+    """Stores the subtotals of all nodes of the department. Each change starts a write at once."""
 
     def __init__(self, storage: VaultStorage, identity: Identity) -> None:
         self._storage = storage
         self._identity = identity
-        self._cache: LRUCache[bytes, tuple[Tally, ...]] = LRUCache(CACHED_GRANTS_MAX)
+        self._cache: LRUCache[bytes, tuple[Subtotal, ...]] = LRUCache(CACHED_GRANTS_MAX)
 
-    def get(self, grant_id: bytes, version: int) -> tuple[Tally, ...]:
-        """Return the tallies of a grant version."""
+    def get(self, grant_id: bytes, version: int) -> tuple[Subtotal, ...]:
+        """Return the subtotals of a grant version."""
         store_key = b"c" + self._hash(grant_id, version)
         if store_key not in self._cache:
             content = self._storage.read_decrypted(store_key) or encode(())
-            self._cache[store_key] = msgspec.msgpack.decode(content, type=tuple[Tally, ...])
+            self._cache[store_key] = msgspec.msgpack.decode(content, type=tuple[Subtotal, ...])
         return self._cache[store_key]
 
-    def add(self, grant_id: bytes, version: int, added: Tally) -> None:
-        """Add amounts to their owner's tally."""
+    def add(self, grant_id: bytes, version: int, added: Subtotal) -> None:
+        """Add amounts to their owner's subtotal."""
         for each in self.get(grant_id, version):
             if each.owner == added.owner:
                 rounded, exact = each.rounded.plus(added.rounded), each.exact.plus(added.exact)
-                added = Tally(each.owner, rounded, exact)
+                added = Subtotal(each.owner, rounded, exact)
         self.merge(grant_id, version, [added])
 
-    def merge(self, grant_id: bytes, version: int, tallies: Iterable[Tally]) -> None:
-        """Keep the latest tally of each owner."""
+    def merge(self, grant_id: bytes, version: int, subtotals: Iterable[Subtotal]) -> None:
+        """Keep the latest subtotal of each owner."""
         known = self.get(grant_id, version)
         by_age = sorted(
-            (*known, *tallies), key=lambda each: (each.rounded.exchanges, each.exact.size_bytes)
+            (*known, *subtotals), key=lambda each: (each.rounded.exchanges, each.exact.size_bytes)
         )
         merged = tuple({each.owner: each for each in by_age}.values())
         if set(merged) != set(known):

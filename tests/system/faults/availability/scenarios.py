@@ -196,7 +196,7 @@ def failover_with_limits(applications: Applications, duration_s: float) -> Outco
         rest = [applications.look_up() for _ in range(rows_max - len(outcome.required) + 1)]
     served = sum(not sample.error for sample in (*outcome.required, *rest))
     outcome.note = f"served {served} of {rows_max} rows"
-    # A lookup that a kill interrupts can have a receipt without a tally, which counts as ten rows.
+    # A lookup that a kill interrupts can have a receipt in no subtotal, which counts as ten rows.
     if not 0.75 * rows_max <= served <= rows_max or "rows-exhausted" not in rest[-1].error:
         outcome.violations.append(f"{outcome.note}, and then: {count_errors(rest)}")
     return outcome

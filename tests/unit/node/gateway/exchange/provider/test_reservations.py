@@ -17,12 +17,12 @@ ONE_ROW = Counts(0, 1, 70)
 
 class FakeUsage:
     def __init__(self) -> None:
-        self.exact = self.untallied = Counts()
-        self.catch_up, self.exchange_tallies = AsyncMock(), AsyncMock()
+        self.exact = self.unaccounted = Counts()
+        self.catch_up, self.exchange_subtotals = AsyncMock(), AsyncMock()
         self.reload = Mock(side_effect=lambda grant: grant)
 
     def get(self, _):
-        return Usage(self.exact, self.untallied)
+        return Usage(self.exact, self.unaccounted)
 
     def record(self, _grant, exact, _receipt):
         self.exact = self.exact.plus(exact)
@@ -83,10 +83,10 @@ def test_own_receipt_on_the_ledger_does_not_count_at_its_rounded_amount() -> Non
     async def scenario() -> None:
         assert await reservations.begin(grant, time_ms=0) is None
         assert await reservations.charge(grant, ONE_ROW) is None
-        usage.untallied = Counts(1, 10, 10_000)  # executed, but not certified yet
+        usage.unaccounted = Counts(1, 10, 10_000)  # executed, but not certified yet
         second = asyncio.create_task(exchange(reservations, grant))
         await asyncio.sleep(0)
-        usage.untallied = Counts()
+        usage.unaccounted = Counts()
         reservations.settle(grant, ONE_ROW, None, is_certified=True)
         assert await second is None
 
@@ -95,10 +95,10 @@ def test_own_receipt_on_the_ledger_does_not_count_at_its_rounded_amount() -> Non
 
 def test_refusal_says_when_it_rests_on_rounded_amounts() -> None:
     usage = FakeUsage()
-    usage.untallied = Counts(1, 10, 10_000)
+    usage.unaccounted = Counts(1, 10, 10_000)
     refusal = asyncio.run(Reservations(usage).begin(create_grant(rows_max=10), time_ms=0))
     assert refusal.detail.endswith(UNTALLIED)
-    usage.exchange_tallies.assert_awaited_once()
+    usage.exchange_subtotals.assert_awaited_once()
 
 
 def test_receipts_of_a_sibling_do_not_cancel_later_reservations() -> None:
