@@ -22,7 +22,8 @@ _HARMLESS = (
 )
 _SIGN_OUTSIDE_WORD = re.compile(rf"{_SIGN}(?<!\w.)")
 _LIVE_PART = re.compile(rf";{_IGNORED}(?={_SIGN})(?!(?:{_HARMLESS})\s*+(?:;|$))", re.IGNORECASE)
-_JOINED_CALL = re.compile(r";[-+][^;,]*+,\d[^;]*?[^\W\d][(|]")
+_ADDRESS = r"\d++ [^\W\d]++[ ,][\w ,.()]*+(?:;|$)"  # two operands in a row, and no operator
+_JOINED_CALL = re.compile(rf";[-+][^;,]*+,(?!{_ADDRESS})\d[^;]*?[^\W\d][(|]")
 """A line that is not split at commas, in which the cells -1 and 2+f() read as -1,2+f()."""
 
 _LOSSY_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[eE]\d+")

@@ -58,3 +58,9 @@ def test_numbers_and_telephone_numbers_are_no_formulas(cell: str) -> None:
 
 def test_cells_that_a_spreadsheet_joins_into_a_formula_are_found() -> None:
     assert has_formula([["-1", "2+f()"]]) and not has_formula([["a", "2+f()"]])
+
+
+def test_address_after_a_negative_number_is_no_formula() -> None:
+    assert not has_formula([["-5", "12 High St", "child(ren)"]])
+    for cell in ("2 + f()", "2 +A1 f()", "2 f()", "2*'a b'!A1+f()", "2 A1:f()", "2 High St+f()"):
+        assert has_formula([["-5", cell]]), cell
