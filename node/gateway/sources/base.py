@@ -216,6 +216,13 @@ class TooManyRows(QueryRefused):
         super().__init__(f"more than {rows_max} rows match; {_NARROW_QUERY}")
 
 
+class TooManyBytes(QueryRefused):
+    """A query's result is larger than allowed."""
+
+    def __init__(self, bytes_max: int) -> None:
+        super().__init__(f"more than {bytes_max} bytes match; {_NARROW_QUERY}")
+
+
 @dataclass(frozen=True, slots=True)
 class Column:
     """A column of a source.
@@ -687,13 +694,18 @@ class RowLimiter:
         """Yield the rows. Raises QueryRefused, and propagates the source's errors."""
         size = 0
         for row in self._rows:
-            size += sum(len(value.encode()) if isinstance(value, str) else 8 for value in row)
+            size += measure_row(row)
             if self.count >= self._rows_max:
                 raise TooManyRows(self._rows_max)
             if size > self._bytes_max:
-                raise QueryRefused(f"more than {self._bytes_max} bytes match; {_NARROW_QUERY}")
+                raise TooManyBytes(self._bytes_max)
             self.count += 1
             yield row
+
+
+def measure_row(row: Iterable[object]) -> int:
+    """Return the size that counts towards a result's limit."""
+    return sum(len(value.encode()) if isinstance(value, str) else 8 for value in row)
 
 
 def fetch_pages(
@@ -771,12 +783,10 @@ def convert_and_filter(
     yielded, number = 0, -1
     invalid: tuple[CoercionError, int, Sequence[object]] | None = None
     for number, values in enumerate(raw):
-        if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
-            if invalid:
+        if number % DEADLINE_CHECK_ROWS == 0:
+            if invalid and time.monotonic() > deadline_s:
                 break
-            raise SourceUnavailable(
-                "the query timed out; a narrower one may be faster", cause="timeout"
-            )
+            check_deadline(deadline_s)
         if query.select_all and _fails_a_condition(columns, values, matchers, notations):
             continue
         try:
@@ -812,6 +822,37 @@ def convert_and_filter(
         row = key(values) or _describe_by_subject(columns, values) or ""
         kind = AmbiguousSourceData if isinstance(cause, AmbiguousValue) else SourceDataError
         raise kind(f"{cause} ({where})", public_detail=str(cause), row=row)
+
+
+def build_relevance_test(
+    columns: Sequence[SourceField],
+    query: Query,
+    notations: Notations,
+    collated: Sequence[SourceField],
+) -> Callable[[Sequence[object]], bool]:
+    """Return a test that passes the raw rows that match, or might but for an invalid cell."""
+    names = [field.name for field in columns]
+    matchers, row_filter = (
+        [(names.index(name), matches) for name, matches in build_matchers(each)]
+        for each in (query, Query(query.row_filter))
+    )
+    is_named = _build_naming_test(columns, query, notations, collated)
+
+    def is_relevant(values: Sequence[object]) -> bool:
+        try:
+            return is_named(values) and not _fails_a_condition(columns, values, matchers, notations)
+        except CoercionError:
+            return not _fails_a_condition(columns, values, row_filter, notations)
+
+    return is_relevant
+
+
+def check_deadline(deadline_s: float) -> None:
+    """Raise SourceUnavailable if a query's monotonic deadline has passed."""
+    if time.monotonic() > deadline_s:
+        raise SourceUnavailable(
+            "the query timed out; a narrower one may be faster", cause="timeout"
+        )
 
 
 def _build_naming_test(

@@ -37,7 +37,7 @@ from node.gateway.sources.snapshots import SnapshotColumn
 TIMESTAMPTZ = "TIMESTAMP WITH TIME ZONE"
 ZONED_TYPES = (TIMESTAMPTZ, "TIMESTAMPTZ_NS")
 
-_WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
+WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 """The characters that `str.strip` removes."""
 
 _SUPPORTED_TYPES = {
@@ -143,6 +143,15 @@ def select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
 def list_sort_keys(field: SourceField, value: str) -> list[str]:
     """Translate `ordering.sort_rows` for a `Cast.value`. The caller must put nulls first."""
     return [f"TRY_CAST({value} AS DOUBLE)", value] if field.type == "decimal" else [value]
+
+
+def list_exact_keys(field: SourceField, value: str) -> list[str]:
+    """Like `list_sort_keys`, but slower, and also for decimals that round to the same float."""
+    if field.type != "decimal":
+        return [value]
+    inverted = "translate(v.digits, '0123456789', '9876543210') || '~'"
+    key = f"CASE v.sign WHEN -1 THEN '-' || {inverted} WHEN 0 THEN '0' WHEN 1 THEN v.digits END"
+    return [_let("v", _let("n", value, _DECIMAL_KEY), key), value]
 
 
 def build_match(condition: Condition, cast: Cast) -> str:
@@ -398,7 +407,7 @@ def _within_calendar(value: str) -> str:
 
 
 def _strip(text: str) -> str:
-    return f"trim({text}, {quote_literal(_WHITESPACE)})"
+    return f"trim({text}, {quote_literal(WHITESPACE)})"
 
 
 def _list(texts: Iterable[str]) -> str:

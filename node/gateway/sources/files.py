@@ -54,7 +54,7 @@ from node.gateway.sources.casts import (
     build_cast,
     build_match,
     can_cast,
-    list_sort_keys,
+    list_exact_keys,
     select_losslessly,
 )
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
@@ -233,8 +233,7 @@ class FileSource(Source):
             outputs = ", ".join([*selected, "number"])
             statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
             if query.sorted_rows_max:
-                keys = (_build_order(field, columns[field.name]) for field in required)
-                statement += f" ORDER BY {', '.join(keys)}"
+                statement += f" ORDER BY {_build_order(required, columns, findings)}"
             is_exact = all(c and c.is_exact and not self.notations.null_values for c in clauses)
             if limit := choose_row_limit(query, rows_max, is_exact=is_exact):
                 statement += " LIMIT ?"
@@ -663,13 +662,27 @@ def _mark_faulty_cells(faulty: Sequence[set[str | None]], row: Sequence[object])
     return [*(_FaultyCell(cell) if cell in texts else cell for cell, texts in cells), row[-1]]
 
 
-def _build_order(field: SourceField, column: SnapshotColumn) -> str:
-    """Order by a field's value, and then by its cell, which tells invalid values apart."""
-    keys = [f"CAST({column.sql} AS VARCHAR)"]
-    if can_cast(field, column):
-        cast = build_cast(field, column, null_values=column.null_values)
-        keys = list_sort_keys(field, cast.value) + keys
-    return ", ".join(f"{key} NULLS FIRST" for key in keys)
+def _build_order(
+    fields: Sequence[SourceField], columns: Mapping[str, SnapshotColumn], findings: _Findings
+) -> str:
+    """Order by the values, invalid ones last, and then by the cells, which tell those apart."""
+    keys, cells = [], []
+    for each in fields:
+        column, report = columns[each.name], findings.reports.get(each.name)
+        cell = f"CAST({column.sql} AS VARCHAR)"
+        if not can_cast(each, column):
+            keys.append(cell)
+            continue
+        may_be_invalid = report is None or report.mismatch is not None
+        may_be_rounded = may_be_invalid and findings.notations.may_be_rounded
+        cast = build_cast(
+            each, column, null_values=column.null_values, may_be_rounded=may_be_rounded
+        )
+        if may_be_invalid:
+            keys.append(f"if({cast.value} IS NULL, NOT {cast.is_null}, false)")
+            cells.append(cell)
+        keys += list_exact_keys(each, cast.value)
+    return ", ".join(f"{key} NULLS FIRST" for key in keys + cells)
 
 
 def _push_down(condition: Condition, column: SnapshotColumn, notations: Notations) -> Clause | None:

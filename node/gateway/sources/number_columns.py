@@ -280,6 +280,15 @@ def _index(field: SourceField, cells: Iterable[str]) -> dict[str, list[str]]:
     return cells_by_key
 
 
+def list_ordered_shapes(field: SourceField, notations: Notations) -> list[str]:
+    """Return shapes (`Source.scan_column`) of cells that sort like their resident numbers."""
+    number_format = NumberFormat(field.patterns, notations.spelling)
+    shapes = list(map(_to_pattern, _list_shapes(number_format, notations.get_null_values(field))))
+    if not notations.spelling:
+        return shapes
+    return shapes[1:] if len(field.patterns) == 1 else []
+
+
 def _list_shapes(number_format: NumberFormat, null_values: Iterable[str]) -> list[Sequence[str]]:
     """Return the characters at each position, for the spellings that complete numbers have."""
     if any(map(number_format.parse, null_values)):

@@ -3,42 +3,118 @@
 1. Rows are compared field by field, the requested fields first. Nulls come first, and text is in
    the order of its code points. Rows that differ in a value never tie.
 2. The node sorts every result of a query in memory. So the source need not sort for a lookup.
-3. For a limited search, a database or file sorts its rows (`sql_ordering`, `casts`) and provides
-   the first ones. An API cannot, so the node reads all of its matches.
+3. A limited result is the start of the unlimited one. Invalid cells come last, so that they fail
+   only a search that reaches them. A file is sorted by its values (`casts`). A database sorts as
+   far as its order is the node's (`sql_search_order`), and `select_first` does the rest. An API
+   cannot sort, so the node reads all of its matches.
 4. An export is sorted by its database, by DuckDB if it is a file, or in memory if it is an API's.
 """
 
 import time
+from bisect import insort
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from decimal import Decimal
+from itertools import takewhile
+from operator import itemgetter
+from typing import Any
 
 from contracts.access_modes import naming_conditions
-from contracts.catalogue import Query, QueryRefused, SourceField
+from contracts.catalogue import Query, QueryRefused, SourceField, Value
 from node.gateway.sources.base import (
     UNLIMITED,
+    Notations,
     Row,
     RowLimiter,
     SourceNotReached,
     SourceUnavailable,
+    TooManyBytes,
+    TooManyRows,
+    check_deadline,
+    measure_row,
 )
+from node.gateway.sources.coercion import CoercionError
 
 SPARE_ROWS = 100
 """Rows that a source provides beyond a limit, because the node's conditions may reject some."""
 
+_NULL, _VALID, _INVALID = range(3)
+
+_Key = list[tuple[Any, ...]]
+
+
+def _rank(field: SourceField, value: Value) -> tuple[Any, ...]:
+    if value is None:
+        return _NULL, None
+    return (_VALID, Decimal(value), value) if field.type == "decimal" else (_VALID, value)
+
 
 def sort_rows(fields: Sequence[SourceField], rows: Iterable[Row]) -> list[Row]:
     """Sort rows of canonical values. Those of dates and times sort correctly as strings."""
-    is_decimal = [field.type == "decimal" for field in fields]
+    return sorted(rows, key=lambda row: list(map(_rank, fields, row)))
 
-    def build_key(row: Row) -> list[tuple[object, ...]]:
-        return [
-            () if value is None else (Decimal(value), value) if as_number else (value,)
-            for value, as_number in zip(row, is_decimal, strict=True)
-        ]
 
-    return sorted(rows, key=build_key)
+def select_first(
+    fields: Sequence[SourceField],
+    raw: Iterable[Sequence[Any]],
+    *,
+    count: int,
+    is_relevant: Callable[[Sequence[Any]], bool],
+    notations: Notations,
+    is_in_order: bool,
+    row_limit: int | None,
+    bytes_max: int,
+    deadline_s: float,
+) -> list[Sequence[Any]]:
+    """Return the first `count` relevant rows in order, and keep no others in memory.
+
+    Args:
+        raw: Cells of at least `fields`, followed by the row's depth. No row that the source sorts
+            later has smaller values in that many leading fields.
+        is_in_order: Whether the rows arrive as they were sorted, so that reading can stop early.
+        row_limit: The number of rows at which the source has cut `raw` off.
+
+    Raises:
+        QueryRefused: The result is too large, or may need rows beyond `row_limit`.
+        SourceUnavailable: The deadline has passed.
+    """
+
+    def rank_cell(field: SourceField, cell: object) -> tuple[Any, ...]:
+        try:
+            return _rank(field, notations.convert(field, cell))
+        except CoercionError as error:
+            return _INVALID, str(error)
+
+    first: list[tuple[_Key, int, Sequence[Any]]] = []
+    floor: _Key = []  # no unread row is smaller
+    ceiling: _Key = [(_INVALID + 1,)]  # only smaller rows are still needed
+    size = number = 0
+    for number, row in enumerate(raw, 1):  # noqa: B007 - it is used after the loop
+        check_deadline(deadline_s)
+        depth, is_full = row[-1], len(first) == count
+        if is_full and not depth and rank_cell(fields[0], row[0]) > ceiling[0]:
+            continue
+        if not (is_needed := is_relevant(row)) and not is_full:
+            continue
+        key = list(map(rank_cell, fields, row))
+        if is_needed and key < ceiling:
+            row_size = measure_row(rank[-1] for rank in key)
+            insort(first, (key, row_size, row), key=itemgetter(0))
+            size += row_size
+            while len(first) > count or size > bytes_max:
+                ceiling, row_size, _ = first.pop()
+                size -= row_size
+            if len(first) == count:
+                ceiling = first[-1][0]
+        floor = max(floor, list(takewhile(lambda rank: rank[0] != _INVALID, key[:depth])))
+        if is_in_order and ceiling <= floor:
+            break
+    if number == row_limit and floor < ceiling:
+        raise TooManyRows(number)
+    if len(first) < count and ceiling[0][0] <= _INVALID:
+        raise TooManyBytes(bytes_max)
+    return [row[:-1] for _, _, row in first]
 
 
 def read_in_order(

@@ -25,7 +25,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, takewhile
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 import sqlalchemy
@@ -37,10 +37,12 @@ from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources import (
     indexes,
     number_columns,
+    ordering,
     sql_columns,
     sql_emptiness,
     sql_errors,
     sql_ordering,
+    sql_search_order,
     sql_statements,
 )
 from node.gateway.sources.base import (
@@ -49,6 +51,7 @@ from node.gateway.sources.base import (
     PROBE_TIMEOUT_S,
     SAMPLE_BYTES,
     SCAN_TIMEOUT_S,
+    UNLIMITED,
     Column,
     ColumnScan,
     Notations,
@@ -57,6 +60,7 @@ from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
+    build_relevance_test,
     choose_row_limit,
     convert_and_filter,
     describe_row,
@@ -96,7 +100,10 @@ _Item = TypeVar("_Item")
 _Subjects = tuple[SubjectColumn, ...] | None
 """The columns of which a table needs one filled, or None if it may be empty."""
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool, bool, _Subjects]
+_Order = tuple[SourceField, ...] | Literal["export"] | None
+"""How a statement is sorted: for a limited search by these fields, for an export, or not at all."""
+
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool, _Order, _Subjects]
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,15 +223,36 @@ class SqlSource(Source):
 
         named = [each.field for each in naming_conditions(query)]
         subjects = self._list_subjects(table, named or (*query.published, *required))
-        read = partial(self._read, table, predicates, limit, is_sorted=bool(query.sorted_rows_max))
+        collated = self._list_collated(table, by_field, predicates, query)
+        order: _Order = "export" if query.sorted_rows_max else None
+        # Elsewhere, the UNION of `sql_emptiness` need not keep the order of its branch.
+        is_in_order = subjects is None or self._dialect in ("postgresql", "sqlite")
+        if order and query.limit:
+            order = tuple(required) if limit or is_in_order else ()
+            if self._dialect == "sqlite":  # it may ignore the order of a subquery without a limit
+                limit = limit or UNLIMITED
+        read = partial(self._read, table, predicates, limit, order=order)
         with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
+            rows = raw
+            if query.sorted_rows_max and query.limit:
+                rows = ordering.select_first(
+                    required,
+                    raw,
+                    count=query.limit,
+                    is_relevant=build_relevance_test(required, query, self.notations, collated),
+                    notations=self.notations,
+                    is_in_order=is_in_order,
+                    row_limit=limit,
+                    bytes_max=bytes_max,
+                    deadline_s=deadline_s,
+                )
             yield from convert_and_filter(
                 fields,
-                raw,
+                rows,
                 query=query,
                 deadline_s=deadline_s,
                 notations=self.notations,
-                collated=self._list_collated(table, by_field, predicates, query),
+                collated=collated,
                 row_limit=limit,
                 key=lambda row: _describe_by_key(
                     row, names, primary_key, read, deadline_s=deadline_s
@@ -257,7 +285,7 @@ class SqlSource(Source):
         names = tuple(by_field.values())
 
         def run(timeout_s: float, subjects: _Subjects) -> closing[Generator[bytes, None, None]]:
-            select = self._bind(table, names, predicates, None, timeout_s, subjects, is_sorted=True)
+            select = self._bind(table, names, predicates, None, timeout_s, subjects, order="export")
             return closing(self._copy(select))
 
         def read_chunks() -> Generator[bytes, None, None]:
@@ -571,18 +599,17 @@ class SqlSource(Source):
         timeout_s: float,
         subjects: _Subjects = None,
         *,
-        is_sorted: bool,
+        order: _Order,
     ) -> Iterator[Iterable[Sequence[Any]]]:
-        """Provide the given columns of the rows that satisfy the predicates."""
-        select = self._bind(
-            table, names, predicates, limit, timeout_s, subjects, is_sorted=is_sorted
-        )
+        """Provide these columns of the rows that satisfy the predicates, and a search's depth."""
+        select = self._bind(table, names, predicates, limit, timeout_s, subjects, order=order)
+        kinds = [table.kinds[name] for name in names]
+        if isinstance(order, tuple):
+            kinds.append("integer")
         with self._translate_errors(), self._driver.execute(select) as rows:
             if subjects is not None:
                 rows = sql_emptiness.check_rows(self.name, self._dialect, rows)
-            yield sql_columns.correct_values(
-                rows, self._dialect, [table.kinds[name] for name in names]
-            )
+            yield sql_columns.correct_values(rows, self._dialect, kinds)
 
     @contextmanager
     def _scan(
@@ -607,12 +634,12 @@ class SqlSource(Source):
         timeout_s: float,
         subjects: _Subjects = None,
         *,
-        is_sorted: bool = False,
+        order: _Order = None,
     ) -> Select:
         has_literals = sql_statements.needs_literals(self._dialect, predicates)
         get_statement = self._build_statement if has_literals else self._get_statement
         statement = get_statement(
-            table, names, predicates, subjects, is_limited=limit is not None, is_sorted=is_sorted
+            table, names, predicates, subjects, is_limited=limit is not None, order=order
         )
         return Select(
             statement.text,
@@ -631,21 +658,21 @@ class SqlSource(Source):
         subjects: _Subjects,
         *,
         is_limited: bool,
-        is_sorted: bool,
+        order: _Order,
     ) -> _Statement:
         """Return the cached statement for queries of this shape. See `build_select`."""
         shape = (
             names,
             tuple((each.column, each.operator, len(each.values)) for each in predicates),
             is_limited,
-            is_sorted,
+            order,
             subjects,
         )
         with self._cache_lock:
             statement = self._statements.get(shape)
             if statement is None:
                 statement = self._statements[shape] = self._build_statement(
-                    table, names, predicates, subjects, is_limited=is_limited, is_sorted=is_sorted
+                    table, names, predicates, subjects, is_limited=is_limited, order=order
                 )
         return statement
 
@@ -657,18 +684,29 @@ class SqlSource(Source):
         subjects: _Subjects,
         *,
         is_limited: bool,
-        is_sorted: bool,
+        order: _Order,
     ) -> _Statement:
         dialect, clause = self._dialect, self._table_clause(table.kinds)
         select: Any = sql_statements.build_select(dialect, clause, names, table.kinds, predicates)
+        if isinstance(order, tuple):
+            columns = dict(zip(order, names, strict=False))
+            select = sql_search_order.order_search(
+                dialect, select, clause, table, columns, predicates, self.notations
+            )
         if subjects is not None:
             select = sql_emptiness.add_test(
-                dialect, select, clause, table, subjects, is_limited=is_limited and not is_sorted
+                dialect,
+                select,
+                clause,
+                table,
+                subjects,
+                is_limited=is_limited,
+                is_sorted=bool(order),
             )
-        if is_sorted:
-            select = sql_ordering.order_rows(dialect, select, table, names)
-        if is_limited and (is_sorted or subjects is None):
+        elif is_limited:
             select = sql_statements.limit_rows(dialect, select)
+        if order == "export":
+            select = sql_ordering.order_rows(dialect, select, table, names)
         locking_text = self._compile(self._select_nothing()).text if table.is_plain else None
         return replace(self._compile(select), locking_text=locking_text)
 
@@ -791,5 +829,5 @@ def _describe_by_key(
     ):
         for row in takewhile(lambda _: time.monotonic() < until_s, rows):
             if repr([*row[: len(names)]]) == repr([*invalid_row]):  # NaN is not equal to itself
-                return describe_row(dict(zip(key, row[len(names) :], strict=True)))
+                return describe_row(dict(zip(key, row[len(names) :], strict=False)))
     return None

@@ -108,11 +108,11 @@ _POSTGRESQL_RELATIONS = """
 # names of base types count.
 _POSTGRESQL_COLUMNS = f"""
     WITH RECURSIVE resolved AS (
-        SELECT attrelid, attnum, attname, attcollation, atttypid, atttypmod
+        SELECT attrelid, attnum, attname, attcollation, attnotnull, atttypid, atttypmod
         FROM pg_attribute JOIN ({_POSTGRESQL_RELATIONS}) AS relation ON relation.oid = attrelid
         WHERE relname = %(name)s AND attnum > 0 AND NOT attisdropped
         UNION ALL
-        SELECT attrelid, attnum, attname, attcollation, typbasetype, typtypmod
+        SELECT attrelid, attnum, attname, attcollation, attnotnull, typbasetype, typtypmod
         FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype = 'd'
     )
     SELECT
@@ -134,10 +134,18 @@ _POSTGRESQL_COLUMNS = f"""
         ) AS is_indexed,
         (SELECT relkind IN ('r', 'm') AND NOT relhassubclass FROM pg_class WHERE oid = attrelid)
             AS is_plain,
+        attnotnull AND (
+            SELECT relkind = 'p' OR relkind = 'r' AND NOT relhassubclass
+            FROM pg_class WHERE oid = attrelid
+        ) AS is_not_null,
         typname = 'citext' AND NOT pg_type_is_visible(pg_type.oid) AS is_hidden_citext,
         current_setting('server_encoding') AS encoding
     FROM resolved JOIN pg_type ON pg_type.oid = atttypid WHERE typtype != 'd' ORDER BY attnum
 """  # noqa: S608
+
+_SQLITE_INDEXED = """
+    SELECT info.name FROM pragma_index_list(:name) AS list, pragma_index_info(list.name) AS info
+    WHERE seqno = 0 AND cid >= 0 AND NOT partial"""
 
 
 def classify_type(dialect: str, declared: Any) -> ColumnKind:
@@ -186,7 +194,8 @@ class Table:
         charsets: The character set of each column.
         is_computed: Whether it is a MariaDB view or has generated columns.
         is_plain: Whether it stores its rows itself, unlike a view or a parent of partitions.
-        indexed: The columns that PostgreSQL can read in order from an index.
+        indexed: The columns that PostgreSQL or SQLite can read in order from an index.
+        not_null: The columns in which PostgreSQL allows no null.
         hidden_citext: The citext columns whose operators are not on PostgreSQL's search path.
     """
 
@@ -197,6 +206,7 @@ class Table:
     is_computed: bool = False
     is_plain: bool = True
     indexed: tuple[str, ...] = ()
+    not_null: tuple[str, ...] = ()
     hidden_citext: tuple[str, ...] = ()
 
     @cached_property
@@ -257,7 +267,12 @@ def _reflect_other_table(
     if is_view:
         # A view's column types come from its first SELECT; the others may differ.
         kinds = dict.fromkeys(kinds, "other")
-    return Table(time.monotonic(), tuple(columns), kinds, by_column, is_plain=not is_view)
+    indexed: tuple[str, ...] = ()
+    if dialect == "sqlite":
+        indexed = (*key[:1], *connection.exec_driver_sql(_SQLITE_INDEXED, {"name": name}).scalars())
+    return Table(
+        time.monotonic(), tuple(columns), kinds, by_column, is_plain=not is_view, indexed=indexed
+    )
 
 
 def get_charset(dialect: str, declared: Any) -> Charset:
@@ -288,6 +303,7 @@ def _reflect_postgresql_table(
         dict.fromkeys(kinds, charset),
         is_plain=rows[0].is_plain,
         indexed=tuple(row.name for row in rows if row.is_indexed),
+        not_null=tuple(row.name for row in rows if row.is_not_null),
         hidden_citext=tuple(row.name for row in rows if row.is_hidden_citext),
     )
 

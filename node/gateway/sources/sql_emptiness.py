@@ -44,11 +44,13 @@ def add_test(
     subjects: Sequence[SubjectColumn],
     *,
     is_limited: bool,
+    is_sorted: bool,
 ) -> sqlalchemy.Select[Any] | sqlalchemy.CompoundSelect[Any]:
     """Add the test to a statement that has no limit yet, and then the limit.
 
     Args:
         clause: Names the table, with all its columns.
+        is_sorted: Whether the statement has an order, which must decide what the limit keeps.
     """
     other = clause.alias("probe")
     probe: sqlalchemy.Select[Any] = sqlalchemy.select(literal_column("0")).select_from(other)
@@ -61,9 +63,10 @@ def add_test(
     nulls = [sqlalchemy.null().label(f"c{index}") for index in range(len(select.selected_columns))]
     marker = sqlalchemy.select(*nulls, literal_column("1").label("is_marker"))
     marker = marker.where(~probe.exists())
-    can_limit_union = dialect in ("sqlite", "mysql")
+    can_limit_union = dialect in ("sqlite", "mysql") and not is_sorted
     if is_limited and not can_limit_union:
-        select = sqlalchemy.select(limit_rows(dialect, select).subquery("found"))
+        limited = limit_rows(dialect, select, keeps_order=is_sorted)
+        select = sqlalchemy.select(limited.subquery("found"))
     union: sqlalchemy.CompoundSelect[Any] = sqlalchemy.union_all(
         marker, select.add_columns(literal_column("0"))
     )

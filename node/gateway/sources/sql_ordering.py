@@ -1,4 +1,4 @@
-"""Builds the ORDER BY clause under which only identical rows tie (see `ordering`).
+"""Builds an export's ORDER BY clause, under which only identical rows tie (see `ordering`).
 
 A column's own comparison would not do. Collations ignore case, accents or padding, 1.0 equals 1.00,
 and JSON, large objects and geometries cannot be compared at all.
@@ -35,13 +35,14 @@ def order_rows(
     keys = [
         key
         for column, name in zip(select.selected_columns, names, strict=False)
-        for key in _list_keys(dialect, column, table.kinds[name], table.by_name[name].native)
+        for key in list_keys(dialect, column, table.kinds[name], table.by_name[name].native)
     ]
     is_null_last = dialect in ("postgresql", "oracle")
     return select.order_by(*(map(sqlalchemy.nulls_first, keys) if is_null_last else keys))
 
 
-def _list_keys(dialect: str, column: Any, kind: ColumnKind, native: str) -> list[Any]:
+def list_keys(dialect: str, column: Any, kind: ColumnKind, native: str) -> list[Any]:
+    """Return the expressions that sort a column as it is stored."""
     if isinstance(column, sqlalchemy.Label):
         column = column.element
     if dialect == "sqlite":  # any column can hold any type

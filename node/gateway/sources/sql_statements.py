@@ -73,6 +73,7 @@ class Predicate(NamedTuple):
             all non-ASCII strings. The prefix `text` compares the column as a string.
             `lower in` compares in lowercase. The prefix `null or` also accepts nulls.
             `mixed in` has both strings and numbers, for a SQLite column that may hold either.
+            The prefixes `date` and `datetime` accept all that this SQLite function would rewrite.
         is_exact: Whether it accepts only rows that match the original condition.
     """
 
@@ -134,6 +135,12 @@ def push_down(
             "boolean",
         ):
             return _text_predicate(dialect, column, kind, values, charset)
+        case "date" | "timestamp" if dialect == "sqlite" and operator[0] in "<>":
+            function = "date" if condition.field.type == "date" else "datetime"
+            operand = values[0].replace("T", " ")
+            return (
+                None if "+" in operand else Predicate(column, f"{function} {operator}", (operand,))
+            )
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
         case "integer" | "decimal" if kind in NUMBER_KINDS:
@@ -371,10 +378,23 @@ def build_select(
     return select
 
 
-def limit_rows(dialect: str, select: _Select) -> _Select:
-    """Limit a statement to the number of rows in the parameter `row_limit`."""
+def build_constant_test(dialect: str, column: Any, kind: ColumnKind, predicate: Predicate) -> Any:
+    """Build the clause for a predicate whose values are the same in every query."""
+    binds = [sqlalchemy.bindparam(None, each, type_=types.NullType()) for each in predicate.values]
+    operands = [cast_operand(dialect, bind, kind) for bind in binds]
+    return _where_clause(dialect, column, kind, predicate.operator, operands)
+
+
+def limit_rows(dialect: str, select: _Select, *, keeps_order: bool = False) -> _Select:
+    """Limit a statement to the number of rows in the parameter `row_limit`.
+
+    Args:
+        keeps_order: Whether it will be a subquery, whose order decides which rows these are.
+    """
     limit = sqlalchemy.bindparam("row_limit", type_=types.BigInteger())
-    # SQL Server's FETCH requires an ORDER BY, which SQLAlchemy would drop from a subquery.
+    # SQL Server's FETCH requires an ORDER BY. SQLAlchemy drops that from a subquery without OFFSET.
+    if dialect == "mssql" and keeps_order:
+        return select.order_by(sqlalchemy.text("(SELECT NULL)")).offset(0).limit(limit)
     if dialect == "mssql" and isinstance(select, sqlalchemy.Select):
         return select.prefix_with(sqlalchemy.text("TOP (:row_limit)").bindparams(limit))
     return select.limit(limit)
@@ -524,8 +544,13 @@ def _where_clause(
         return _where_clause(dialect, lower(column), kind, "in", binds)
     if predicate_operator == "mixed in":
         return _where_clause(dialect, column, "text", "in", binds)
+    if predicate_operator.startswith("date"):
+        function, operator = predicate_operator.split()
+        text = sqlalchemy.func.replace(column, "T", " ")
+        rewritten = getattr(sqlalchemy.func, function)(column, "+0 days")  # also 30 February
+        return text.bool_op(operator)(binds[0]) | text.is_distinct_from(rewritten)
     if not binds and predicate_operator.endswith("+"):
-        return _has_non_ascii(dialect, column)
+        return has_non_ascii(dialect, column)
     if not binds:
         return sqlalchemy.literal_column("0 = 1")  # not every database has FALSE
     left = column
@@ -548,8 +573,8 @@ def _where_clause(
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
     if predicate_operator[-1] == "+":
-        clause = sqlalchemy.or_(clause, _has_non_ascii(dialect, column))
-    if dialect == "sqlite":
+        clause = sqlalchemy.or_(clause, has_non_ascii(dialect, column))
+    if dialect == "sqlite" and (kind, operator[0]) != ("integer", ">"):  # strings are greater
         is_text = kind == "text" or predicate_operator.startswith("text ")
         clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
     return clause
@@ -572,7 +597,7 @@ def _has_wrong_type(column: Any, kind: ColumnKind, *, is_text: bool) -> Any:
     return column >= sqlalchemy.literal_column("x''" if is_text else "''")
 
 
-def _has_non_ascii(dialect: str, column: Any) -> Any:
+def has_non_ascii(dialect: str, column: Any) -> Any:
     """Build a clause for values that contain non-ASCII characters."""
     if dialect == "postgresql":
         pattern: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")

@@ -103,7 +103,7 @@ def test_values_arrive(register: Register) -> None:
 def test_rows_are_sorted_by_value_before_a_limit(register: Register) -> None:
     source, _ = register
     [note] = [field for field in FIELDS if field.name == "note"]  # a large object
-    query = Query(limit=2, sorted_rows_max=2)
+    query = Query(limit=2, sorted_rows_max=100)
     first = source.read(
         fields=[note, *FIELDS[:2]], query=query, rows_max=9, bytes_max=99, timeout_s=30
     )

@@ -2,9 +2,12 @@
 
 import csv
 import json
+import re
 import threading
 from decimal import Decimal
+from functools import partial
 from itertools import chain, count, repeat
+from operator import ge, gt, le, lt
 from types import SimpleNamespace
 
 import duckdb
@@ -20,7 +23,7 @@ from node.gateway.exchange.provider.export_adapter import ExportAdapter
 from node.gateway.exchange.provider.query_adapter import QueryAdapter
 from node.gateway.exchange.spool import ExportSpool, SpooledResult
 from node.gateway.sources import copy_runner, export, line_sorter, ordering
-from node.gateway.sources.base import SourceDataError, SourceUnavailable
+from node.gateway.sources.base import Notations, SourceDataError, SourceUnavailable
 from node.gateway.sources.copy_runner import CopyRunner
 from node.gateway.sources.files import FileSource
 
@@ -76,10 +79,10 @@ def export_file(source, fields, file_format, *conditions):
 def open_csv(tmp_path):
     numbers = count()
 
-    def open_csv(rows, names=("person", "district", "age")):
+    def open_csv(rows, names=("person", "district", "age"), **options):
         with (path := tmp_path / f"{next(numbers)}.csv").open("w", newline="") as file:
             csv.writer(file).writerows([names, *rows])
-        return FileSource("people", path=path, file_format="csv")
+        return FileSource("people", path=path, file_format="csv", **options)
 
     return open_csv
 
@@ -307,3 +310,136 @@ def test_invalid_row_does_not_show_its_position_among_too_many(database):
         source = database.open(database.create_table("varchar(9)", *literals))
         with source as source, pytest.raises(QueryRefused, match="more than 2 rows"):
             query_rows(source, fields, body, result_rows_max=2)
+
+
+RESIDENT = SourceField("v", "text", "resident", patterns=("[0-9][0-9][0-9][0-9]",))
+TIMES = ["2024-01-01T09:00:00Z", "2024-01-01 10:00:00+08:00", "2024-01-01 09:00:00.000+00:00"]
+SPELLINGS = [
+    (SourceField("v", "integer"), {}, ["10", "9", " 9", "-1", "-20", "", "+3", "1e1", None]),
+    (SourceField("v", "integer"), {"numbers": "point"}, ["1,000", "999", "2", "1000"]),
+    (SourceField("v", "integer"), {"null_values": frozenset(["99"])}, ["99", "1", "100", None]),
+    (SourceField("v", "decimal"), {}, ["10", "9.5", "9.50", "-1", "-1." + "0" * 20 + "1", ""]),
+    (SourceField("v", "boolean"), {}, ["t", "0", "false", "1", "TRUE", ""]),
+    (SourceField("v", "date"), {"dates": "day-first"}, ["02.01.2024", "2024-01-02", "3.1.2023"]),
+    (SourceField("v", "timestamp"), {}, [*TIMES, "2024-01-01 09:00:00.5Z", " ", None]),
+    (SourceField("v", "timestamp"), {}, ["2024-01-01 09:00:00", "2024-01-01T08:00:00", " "]),
+    (TEXT, {"null_values": frozenset(["n/a"])}, ["n/a", "a", "\u3000n/a", "z", None]),
+    (TEXT, {}, ["b", "B", "", "王", "\uff5e", "𠀀", *(LONG[:70] + each for each in "dcba"), None]),
+    (SourceField("v", "text", "local"), {}, [" b", "a", "b", "a ", "c", "\u00a0d"]),
+    (RESIDENT, {}, ["0123", "123", "1000", " 2000", "0999"]),
+    (RESIDENT, {"spelling": "##-##"}, ["12-34", "1233", "12-35", "1234"]),
+]
+"""Text cells whose stored order is not that of their values: the field, notations and cells."""
+
+
+def assert_limits_select_the_first_rows(source, field):
+    for fields in ([field, ID], [ID, field]):
+        rows = query_rows(source, fields, {"all": True})
+        for limit in range(1, len(rows) + 1):
+            first = query_rows(source, fields, {"all": True, "limit": limit})
+            assert first == rows[:limit], (field, source.notations)
+
+
+def test_limit_selects_the_first_rows_however_a_database_spells_them(database, monkeypatch):
+    monkeypatch.setattr(ordering, "SPARE_ROWS", 1)
+    for field, notations, cells in SPELLINGS:
+        literals = ["NULL" if cell is None else f"'{cell}'" for cell in cells * 2]
+        for declared in ["text", *(["integer", "numeric"] if database.kind == "sqlite" else [])]:
+            table = database.create_table(declared, *literals)
+            if declared == "integer":
+                database.execute(f"CREATE INDEX {table}_v ON {table} (v)")
+            with database.open(table) as source:
+                source.notations = Notations(**notations)
+                assert_limits_select_the_first_rows(source, field)
+
+
+def test_limit_selects_the_first_rows_of_typed_columns(database, monkeypatch):
+    monkeypatch.setattr(ordering, "SPARE_ROWS", 1)
+    numbers = ("10", "9", "NULL", "-1", "99", "100", "9")
+    days = ("'2024-01-02'", "'9999-12-31'", "'2023-01-01'", "'2024-01-01'", "NULL")
+    for declared, field_type, literals, *null_values in [
+        *TIES[database.kind],
+        ("integer", "text", numbers),
+        ("integer", "integer", numbers, "99", "n/a"),
+        ("date", "date", days, "9999-12-31"),
+    ]:
+        table = database.create_table(declared, *literals)
+        for name in (table, f"{table}_view"):
+            with database.open(name, *null_values) as source:
+                assert_limits_select_the_first_rows(source, SourceField("v", field_type))
+
+
+@pytest.mark.parametrize(("field", "notations", "cells"), SPELLINGS)
+def test_limit_selects_the_first_rows_however_a_file_spells_them(
+    open_csv, monkeypatch, field, notations, cells
+):
+    monkeypatch.setattr(ordering, "SPARE_ROWS", 1)
+    source = open_csv(enumerate(cells * 2), ("id", "v"), notations=Notations(**notations))
+    assert_limits_select_the_first_rows(source, field)
+
+
+@pytest.mark.parametrize("operator", ["<", "<=", ">", ">="])
+def test_range_of_times_in_a_text_column_finds_every_spelling(database, operator):
+    cells = ["2024-01-01 09:00:00", "2024-01-01T09:00:01", "2024-01-01T09:00:00.0", "20240102"]
+    cells += ["2024-01-01T08:59:59", " 2024-01-01 09:00", "2024-01-01 09:00:00.5", "2023-12-31"]
+    fields, time = [SourceField("v", "timestamp"), ID], "2024-01-01T09:00:00"
+    compare = {"<": lt, "<=": le, ">": gt, ">=": ge}[operator]
+    with database.open(database.create_table("text", *map(repr, cells))) as source:
+        rows = [row for row in query_rows(source, fields, {"all": True}) if compare(row[0], time)]
+        assert query_rows(source, fields, {"where": {"v": {operator: time}}, "limit": 9}) == rows
+
+
+def test_paging_over_numbers_in_a_text_column_finds_every_row(database):
+    table = database.create_table("varchar(9)", *(f"'{n}'" for n in range(1, 301)))
+    fields, rows = [SourceField("v", "integer")], [(0,)]
+    with database.open(table) as source:
+        while page := query_rows(source, fields, {"where": {"v": {">": rows[-1][0]}}, "limit": 50}):
+            rows += page
+    assert rows == [(n,) for n in range(301)]
+
+
+def test_invalid_cell_fails_only_the_searches_that_reach_it(database, open_csv):
+    fields, cells = [SourceField("v", "date"), ID], ["2024-01-02", "?", "2024-01-01"]
+    with database.open(database.create_table("text", *map(repr, cells))) as table:
+        for source in (table, open_csv(enumerate(cells), ("id", "v"))):
+            rows = query_rows(source, fields, {"all": True, "limit": 2})
+            assert rows == [("2024-01-01", 2), ("2024-01-02", 0)]
+            with pytest.raises(SourceDataError, match="v is published as date"):
+                query_rows(source, fields, {"all": True, "limit": 3})
+
+
+def test_only_the_first_rows_count_towards_the_size_limit(database):
+    table = database.create_table("text", f"'{LONG}'", f"'{LONG}'", "'b'", "'a'")
+    with database.open(table, "n/a") as source:
+        read = partial(query_rows, source, [TEXT], result_bytes_max=1_024)
+        assert read({"all": True, "limit": 2}) == [("a",), ("b",)]
+        with pytest.raises(QueryRefused, match="more than 1024 bytes"):
+            read({"all": True, "limit": 3})
+
+
+@pytest.mark.parametrize(
+    ("declared", "body"),
+    [("NOT NULL", {"all": True}), ("", {"where": {"id": {">": 100}}})],
+)
+def test_limited_search_reads_an_index_in_order(database, monkeypatch, declared, body):
+    if database.kind not in ("sqlite", "postgresql"):
+        pytest.skip("its plan depends on the statistics")
+    table = f"indexed_{len(declared)}"
+    database.execute(
+        f"CREATE TABLE {table} (id integer {declared}, v text)",
+        f"INSERT INTO {table} WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n"
+        " WHERE i < 20000) SELECT i, 'a' FROM n",
+        f"CREATE INDEX {table}_id ON {table} (id)",
+        f"ANALYZE {table}",
+    )
+    with database.open(table) as source:
+        sent, execute = [], source._driver.execute
+        monkeypatch.setattr(source._driver, "execute", lambda s: sent.append(s) or execute(s))
+        assert len(query_rows(source, [ID, TEXT], body | {"limit": 5})) == 5
+        [select] = sent
+        explain = "EXPLAIN QUERY PLAN" if database.kind == "sqlite" else "EXPLAIN"
+        with source._driver.connect() as connection:
+            rows = connection.exec_driver_sql(f"{explain} {select.text}", select.parameters)
+            plan = "\n".join(str(row[-1]) for row in rows)
+    assert re.search("RIGHT PART OF ORDER BY|LAST .*TERMS? OF ORDER BY|Presorted Key", plan), plan
+    assert "B-TREE FOR ORDER BY" not in plan

@@ -19,7 +19,7 @@ from sqlalchemy.dialects.oracle.base import OracleDialect
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField
 from node.gateway.sources import sql_columns, sql_errors
-from node.gateway.sources.base import EmptySource, SourceDataError, SourceUnavailable
+from node.gateway.sources.base import UNLIMITED, EmptySource, SourceDataError, SourceUnavailable
 from node.gateway.sources.sql import SqlSource
 
 CODE = SourceField("code", "text", "local")
@@ -110,19 +110,34 @@ def test_oracle_real_is_not_rounded(connect: Connect) -> None:
         (
             "mssql+pyodbc",
             types.TEXT(),
-            r"^SELECT TOP .* ORDER BY .*NVARCHAR\(max\).*BIN2.*datalength",
+            r"ORDER BY .*NVARCHAR\(max\).*BIN2.*datalength",
         ),
-        ("oracle+oracledb", types.VARCHAR(9), r"ORDER BY nlssort.* standard_hash.* FETCH FIRST"),
-        ("oracle+oracledb", types.CLOB(), r"ORDER BY nlssort\(dbms_lob.substr.* FETCH FIRST"),
+        ("oracle+oracledb", types.VARCHAR(9), r"ORDER BY nlssort.* standard_hash"),
+        ("oracle+oracledb", types.CLOB(), r"ORDER BY nlssort\(dbms_lob.substr"),
     ],
 )
-def test_text_is_sorted_without_its_collation_before_the_limit(
+def test_export_sorts_text_without_its_collation(
     connect: Connect, scheme: str, declared: Any, pattern: str
 ) -> None:
     source, server = connect(scheme, declared)
-    query = Query(limit=1, sorted_rows_max=2)
+    query = Query(sorted_rows_max=UNLIMITED)
     with suppress(SourceUnavailable, SourceDataError):  # SQLite lacks these functions
         source.read(fields=[CODE], query=query, rows_max=9, bytes_max=999, timeout_s=30)
+    assert re.search(pattern, " ".join(server.text.split())), server.text
+
+
+@pytest.mark.parametrize(
+    ("scheme", "pattern"),
+    [
+        ("mssql+pyodbc", r"ORDER BY debts.code, .*:row_limit.* AS found"),
+        ("oracle+oracledb", r"ORDER BY [\w.]+ NULLS FIRST FETCH FIRST"),
+    ],
+)
+def test_search_is_sorted_before_the_limit(connect: Connect, scheme: str, pattern: str) -> None:
+    source, server = connect(scheme, types.INTEGER())
+    fields, query = [SourceField(CODE.name, "integer")], Query(limit=1, sorted_rows_max=9_999)
+    with suppress(SourceUnavailable, SourceDataError):  # SQLite lacks this syntax
+        source.read(fields=fields, query=query, rows_max=9, bytes_max=999, timeout_s=30)
     assert re.search(pattern, " ".join(server.text.split())), server.text
 
 
