@@ -226,6 +226,10 @@ class SpooledResult:
         self.sizes: list[int] = []
         self.size_bytes = 0
 
+    def begin_another(self) -> "SpooledResult":
+        """Create an empty result with the same owner."""
+        return self._spool.begin(owner=self._owner)
+
     def create_spill_directory(self) -> tempfile.TemporaryDirectory[str]:
         """Create a directory that only the node's user can enter. Raises Unavailable."""
         try:

@@ -141,7 +141,7 @@ def select_losslessly(field: SourceField, column: SnapshotColumn) -> str:
 
 
 def list_sort_keys(field: SourceField, value: str) -> list[str]:
-    """Translate `ordering.sort_rows` for a `Cast.value`. The caller must put nulls first."""
+    """Translate `ordering.rank_row` for a `Cast.value`. The caller must put nulls first."""
     return [f"TRY_CAST({value} AS DOUBLE)", value] if field.type == "decimal" else [value]
 
 

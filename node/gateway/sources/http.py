@@ -10,6 +10,7 @@ import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -35,7 +36,7 @@ from node.gateway.sources.coercion import build_matchers
 from node.gateway.sources.http_probe import Findings, Probe, Sample
 from node.gateway.sources.http_reader import HttpReader, ReaderSettings, RowPage
 from node.gateway.sources.http_rows import JsonRow, list_paths
-from node.gateway.sources.ordering import sort_rows
+from node.gateway.sources.ordering import rank_row
 from node.gateway.sources.subject_fields import IdentifierColumn, check_numeric_lookups
 from node.outbound.http import Outgoing
 
@@ -162,7 +163,7 @@ class HttpSource(Source):
         if any(page.rows for page in pages):
             raise QueryRefused(_NO_SNAPSHOT)
         rows = self._select(fields, replace(query, sorted_rows_max=None), [first], deadline_s)
-        yield from sort_rows(fields, rows) if query.sorted_rows_max else rows
+        yield from sorted(rows, key=partial(rank_row, fields)) if query.sorted_rows_max else rows
         self._confirm_flags(fields, query, timeout_s)
 
     def list_sample_queries(self, fields: Sequence[SourceField], rows: int) -> list[Query]:

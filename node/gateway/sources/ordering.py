@@ -2,7 +2,7 @@
 
 1. Rows are compared field by field, the requested fields first. Nulls come first, and text is in
    the order of its code points. Rows that differ in a value never tie.
-2. The node sorts every result of a query in memory. So the source need not sort for a lookup.
+2. The node sorts every result of a query. So the source need not sort for a lookup.
 3. A limited result is the start of the unlimited one. Invalid cells come last, so that they fail
    only a search that reaches them. A file is sorted by its values (`casts`). A database sorts as
    far as its order is the node's (`sql_search_order`), and `select_first` does the rest. An API
@@ -12,11 +12,11 @@
 
 import time
 from bisect import insort
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from decimal import Decimal
-from itertools import takewhile
+from itertools import islice, takewhile
 from operator import itemgetter
 from typing import Any
 
@@ -50,9 +50,9 @@ def _rank(field: SourceField, value: Value) -> tuple[Any, ...]:
     return (_VALID, Decimal(value), value) if field.type == "decimal" else (_VALID, value)
 
 
-def sort_rows(fields: Sequence[SourceField], rows: Iterable[Row]) -> list[Row]:
-    """Sort rows of canonical values. Those of dates and times sort correctly as strings."""
-    return sorted(rows, key=lambda row: list(map(_rank, fields, row)))
+def rank_row(fields: Sequence[SourceField], row: Row) -> _Key:
+    """Return the sort key of canonical values. Dates and times sort correctly as strings."""
+    return list(map(_rank, fields, row))
 
 
 def select_first(
@@ -119,26 +119,27 @@ def select_first(
 
 def read_in_order(
     stream: Callable[[Query, float], Generator[Row, None, None]],
-    fields: Sequence[SourceField],
+    sort: Callable[[Iterable[Row]], Iterator[Row]],
     query: Query,
     *,
     can_sort: bool,
     rows_max: int,
     bytes_max: int,
     timeout_s: float,
-) -> list[Row]:
+) -> Iterator[Row]:
     """Return the first rows that match a query, up to its limit. Raises like `Source.read`.
 
     Args:
-        stream: Yields the values of `fields`, given a query and a timeout in seconds.
+        stream: Yields rows, given a query and a timeout in seconds.
+        sort: Reads all rows at once, and returns them in the order of `rank_row`.
         can_sort: See `Source`.
     """
     deadline_s = time.monotonic() + timeout_s
 
-    def read(sent: Query) -> list[Row]:
+    def read(sent: Query) -> Iterator[Row]:
         with closing(stream(sent, deadline_s - time.monotonic())) as rows:
             limited = RowLimiter(rows, rows_max=rows_max, bytes_max=bytes_max)
-            return sort_rows(fields, limited)[: query.limit]
+            return islice(sort(limited), min(query.limit or rows_max, rows_max))
 
     if query.limit is None or query.limit > rows_max or not can_sort:
         return read(replace(query, limit=None))

@@ -64,7 +64,7 @@ def test_release_resumes_after_disconnect_under_same_receipt(
         received = await pair.exchange({"registered": True}, timeout_s=ANSWER_S)
         assert received.chunks >= 5
         inserted = [f"SYN-{number:06d}" for number in range(ROWS)]
-        assert first_column(received) == ["SYN-0001", "SYN-0003", *inserted]
+        assert first_column(received) == sorted(["SYN-0001", "SYN-0003", *inserted])
         assert [method for method, _ in calls] == ["exchange", "resume", "resume", "resume"]
         assert [RESUME.decode(body).number for _, body in calls[1:]] == [0, 2, 4]
         await wait_for_counters(pair, 1)

@@ -14,6 +14,7 @@ from node.gateway.exchange.messages import CHUNK_BYTES_MAX, Row
 from node.gateway.exchange.provider.adapter import Adapter
 from node.gateway.exchange.provider.column_guard import ColumnGuard
 from node.gateway.exchange.provider.row_filter import stream_filtered
+from node.gateway.exchange.provider.row_sorter import RowSorter
 from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from node.gateway.exchange.spool import SpooledResult, encode_chunks
 from node.gateway.sources.base import RowLimiter, Source, SourceDataError
@@ -83,18 +84,20 @@ class QueryAdapter(Adapter):
         """Spool the rows, collect their subjects, and return the number of rows. Blocking."""
         collector = self._collector
         self._check_similar_cells()
-        if not collector.may_find_others:
-            rows = list(collector.collect(self._read(self._query, self._row_filter)))
-        else:
+        query, row_filter = self._query, self._row_filter
+        if collector.may_find_others:
             conditions = self.source.select_lookup_conditions(self._filtered_query)
-            widened = replace(self._query, conditions=conditions, limit=None)
-            # The rows beyond the query's limit have subjects too.
-            scanned = list(collector.collect(self._read(widened, ())))
-            rows = list(collector.narrow(scanned, self._filtered_query))
-        self._write_chunks(rows, result)
+            query, row_filter = replace(query, conditions=conditions, limit=None), ()
+        with closing(RowSorter(collector.columns, result)) as sorter:
+            rows = scanned = collector.collect(self._read(query, row_filter, sorter))
+            if collector.may_find_others:
+                rows = collector.narrow(scanned, self._filtered_query)
+            released = self._limit(rows)
+            self._write_chunks(released, result)
+            deque(scanned, maxlen=0)  # the rows beyond the query's limit have subjects too
         if self._guard is not None:
             self._guard.check_watched()
-        return len(rows)
+        return released.count
 
     def _check_similar_cells(self) -> None:
         """Fail a lookup if a row within the row filter may be a named person's.
@@ -109,11 +112,16 @@ class QueryAdapter(Adapter):
                 with closing(rows):
                     deque(rows, maxlen=0)
 
-    def _read(self, query: Query, row_filter: tuple[Condition, ...]) -> list[Row]:
-        columns = self._collector.columns
+    def _limit(self, rows: Iterable[Row]) -> RowLimiter:
+        limits = self._limits
+        return RowLimiter(rows, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max)
+
+    def _read(
+        self, query: Query, row_filter: tuple[Condition, ...], sorter: RowSorter
+    ) -> Iterable[Row]:
         return read_in_order(
-            partial(self._stream, columns, row_filter),
-            columns,
+            partial(self._stream, self._collector.columns, row_filter),
+            sorter.sort,
             query,
             can_sort=self.source.can_sort,
             rows_max=self._limits.result_rows_max,
@@ -172,14 +180,14 @@ class AccessLogAdapter(QueryAdapter):
         del limits
         return ACCESS_LOG_TIMEOUT_S
 
-    def _read(self, query: Query, row_filter: tuple[Condition, ...]) -> list[Row]:
+    def _read(
+        self, query: Query, row_filter: tuple[Condition, ...], sorter: RowSorter
+    ) -> Iterable[Row]:
         """Keep the order of the rows, which are the consecutive parts of one document."""
-        limits = self._limits
+        del sorter
         rows = self._stream(self._collector.columns, row_filter, query, self.timeout_s)
         with closing(rows):
-            return list(
-                RowLimiter(rows, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max)
-            )
+            return list(self._limit(rows))
 
     def cancel(self) -> None:
         """Stop computing proofs. Thread-safe."""
