@@ -54,6 +54,8 @@ PLAIN_ENCODINGS = {
     "gateway.exchange.vault.access_table: encode(row)",
     "gateway.exchange.vault.entries: encode(entry)",
     "gateway.exchange.vault.exchange_tags: encode(tags)",
+    "gateway.exchange.vault.grant_usage: encode(())",
+    "gateway.exchange.vault.grant_usage: encode(merged)",
     "gateway.sources.http_reader: json.Encoder(decimal_format='number')",
     "privacy.access_logs.access_history: encode(log)",
     "privacy.consent.store: json.encode(find_signing_key(signed.id_token, self._issuer_keys).as",

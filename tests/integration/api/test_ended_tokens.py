@@ -46,7 +46,7 @@ NAME = "demo-auditor"
 def poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(token_replicator, "INTERVAL_S", 0.05)
     # A process cannot see its own lock on the vault.
-    monkeypatch.setattr(commands, "is_locked", lambda _: True)
+    monkeypatch.setattr("node.replication.storage.leveldb.is_locked", lambda _: True)
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -198,7 +198,7 @@ def test_restarted_sibling_never_serves_a_token_that_ended_meanwhile(
 def test_revocation_at_a_stopped_node_is_recorded_although_the_old_file_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(commands, "is_locked", lambda _: False)
+    monkeypatch.setattr("node.replication.storage.leveldb.is_locked", lambda _: False)
     monkeypatch.setattr(commands, "STOPPED_WAIT_S", 0)
 
     async def scenario(nodes: Siblings) -> None:

@@ -171,7 +171,7 @@ def test_command_in_the_notice_resolves_an_expiring_token(
 
         [command] = re.findall("`concordat-node (token [^`]+)`", email)
         # The command waits for the node, and cannot see a lock of its own process.
-        monkeypatch.setattr("node.admin.commands.tokens.is_locked", lambda _: True)
+        monkeypatch.setattr("node.replication.storage.leveldb.is_locked", lambda _: True)
         result = await asyncio.to_thread(CliRunner().invoke, main, shlex.split(command))
         assert result.exit_code == 0
         await refresh(department)

@@ -266,8 +266,9 @@ async def every_request_body_with_a_grant_is_covered(app: Application) -> None:
         body = str([operation.get("requestBody") for operation in methods.values()])
         if "'grant_id'" in body or any(f"/{name}'" in body for name in names):
             paths.add(path)
-    # Gateways and the portal act on other parties' grants.
-    own = {path for path in paths if not path.startswith(("/v1/reports", "/v1/my-data"))}
+    # Gateways, the portal and a provider's officer act on other parties' grants.
+    others = ("/v1/reports", "/v1/my-data", "/v1/consents")
+    own = {path for path in paths if not path.startswith(others)}
     assert own == {path for path, _ in TABLE_REQUESTS.values()}
 
 

@@ -61,6 +61,8 @@ async def lose_node_after_changes(pair: Pair, folder: Path) -> Path:
     assert await list_steps(old) == ""
     old.tokens.revoke("demo-auditor")
     replace_token(old, "demo-operator")
+    while not old.tokens.list_endings() <= old.tokens.endings.stored.progress.recorded:
+        await asyncio.sleep(0.02)  # as `token revoke` does
     await log.flush()
     await _set_up_sample_grant([old, pair.consumer])
     await host_transport(pair, folder)

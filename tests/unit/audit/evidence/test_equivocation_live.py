@@ -64,6 +64,7 @@ def serve_branch(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
         config=SimpleNamespace(http=HttpSection()),
         metrics=Metrics(),
         has_caught_up=True,
+        catch_up=SimpleNamespace(start_conditions=[]),
     )
     config = SimpleNamespace(console=SimpleNamespace(enabled=False, root_path=""))
     service = SimpleNamespace(node=node, tokens=tokens, name="health", config=config)

@@ -578,7 +578,7 @@ def test_mariadb_server_defaults_change_no_result(
         mariadb.source("joined") as joined,
     ):
         assert read(source, [ID, NAME], Condition(ID, ">=", 0)) == rows
-        assert export(source, [ID, NAME]) == as_csv([*rows, (None, None)])
+        assert export(source, [ID, NAME]) == as_csv([(None, None), *rows])
         for number, name in rows:
             assert read(source, [ID], Condition(NAME, "=", name)) == [(number,)]
         assert read(source, [ID], Condition(identifier, "=", "李 b")) == [(3,)]
