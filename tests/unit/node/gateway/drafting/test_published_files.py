@@ -401,7 +401,7 @@ def test_real_description_keeps_its_operations_and_references(external_data, nam
     operations = propose_service(file.read_bytes()).service.operations[::2]
     derived = derive_file(file.read_bytes(), operations, "bsn").data
     assert propose_service(derived).service.operations == operations
-    assert derive_file(derived, operations, "bsn") == (derived, ())
+    assert derive_file(derived, operations, "bsn")[:2] == (derived, ())
     everything = propose_service(file.read_bytes()).service.operations
     assert not derive_file(file.read_bytes(), everything, None).findings
     document, references = json.loads(derived), re.findall(r'"\$ref": "#(.*)"', derived.decode())

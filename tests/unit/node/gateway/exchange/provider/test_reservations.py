@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from contracts.grants import Grant
 from contracts.limits import Counts
-from node.gateway.exchange.provider.reservations import UNTALLIED, Reservations
+from node.gateway.exchange.provider.reservations import UNACCOUNTED, Reservations
 from node.gateway.exchange.provider.shared_usage import Usage
 from unit.contracts.harness import Scenario
 
@@ -97,7 +97,7 @@ def test_refusal_says_when_it_rests_on_rounded_amounts() -> None:
     usage = FakeUsage()
     usage.unaccounted = Counts(1, 10, 10_000)
     refusal = asyncio.run(Reservations(usage).begin(create_grant(rows_max=10), time_ms=0))
-    assert refusal.detail.endswith(UNTALLIED)
+    assert refusal.detail.endswith(UNACCOUNTED)
     usage.exchange_subtotals.assert_awaited_once()
 
 
