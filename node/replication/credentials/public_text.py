@@ -42,7 +42,7 @@ MASKED_KINDS = frozenset(
 """The records that end access, or concern an emergency."""
 
 MASKED_WARNING = LocalizedText(
-    "what looks like a resident number is masked, since all members can read the text. To keep a "
+    "What looks like a resident number is masked, since all members can read the text. To keep a "
     "case number, write it like nonpersonal:2027-00123"
 )
 
