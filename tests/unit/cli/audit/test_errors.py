@@ -290,9 +290,9 @@ import resource, signal
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 import cli.audit.prove
 write = cli.audit.prove.write_new_file
-def limited(path, data):
+def limited(path, data, **options):
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, 100))
-    write(path, data)
+    write(path, data, **options)
 cli.audit.prove.write_new_file = limited
 from cli.main import main
 main()
