@@ -104,6 +104,9 @@ def test_limits_hold_exactly_across_added_node_failover_and_restore(tmp_path: Pa
         assert await grants.look_up("subjects", ADA)
         assert await grants.look_up("rows", ADA) and await grants.look_up("bytes", ADA)
         await nodes.start(SECOND)
+        for name in ("rows", "bytes"):  # their keys would follow in the background
+            grant = grant_seen_by(nodes[SECOND], grants.ids[name])
+            await nodes[SECOND].provider.tag_keys.fetch_current(grant)
         await nodes.stop(FIRST)
         assert await grants.use(2) == {2}
         assert await grants.look_up("subjects", ADA), "she is already counted"
