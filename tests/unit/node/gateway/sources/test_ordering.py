@@ -421,9 +421,10 @@ def test_only_the_first_rows_count_towards_the_size_limit(database):
     ("declared", "body"),
     [("NOT NULL", {"all": True}), ("", {"where": {"id": {">": 100}}})],
 )
+@pytest.mark.parametrize(  # the plans of MariaDB and MySQL depend on their statistics
+    "database", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True
+)
 def test_limited_search_reads_an_index_in_order(database, monkeypatch, declared, body):
-    if database.kind not in ("sqlite", "postgresql"):
-        pytest.skip("its plan depends on the statistics")
     table = f"indexed_{len(declared)}"
     database.execute(
         f"CREATE TABLE {table} (id integer {declared}, v text)",
