@@ -25,10 +25,10 @@ help: ## List the targets
 
 setup: $(STAMP) ## Create .venv from requirements.lock
 
-$(STAMP): requirements.lock pyproject.toml client/pyproject.toml
+$(STAMP): requirements.lock pyproject.toml client/pyproject.toml .python-version
 	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/create_venv.py
 
-$(DEMO_STAMP): examples/requirements.lock pyproject.toml client/pyproject.toml
+$(DEMO_STAMP): examples/requirements.lock pyproject.toml client/pyproject.toml .python-version
 	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/create_venv.py --demo
 
 # Recreate the environment if its interpreter is missing or its directory was moved.

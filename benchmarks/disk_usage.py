@@ -103,7 +103,7 @@ def files_bytes(directory: Path) -> int:
 
 def copy_store(directory: Path, copy: Path) -> Counter[str]:
     """Copy a closed store key by key and return the bytes of keys and values by key type."""
-    options = {"bloom_filter_bits": 10, "compression": leveldb.COMPRESSION}
+    options = {"bloom_filter_bits": 10}
     sizes: Counter[str] = Counter()
     with (
         closing(leveldb.DB(str(directory))) as database,

@@ -321,9 +321,9 @@ def prefer_context(ctx: click.Context, option: click.Parameter, value: Any) -> A
 
 
 def _resolve_token(ctx: click.Context, option: click.Parameter, token: str | None) -> str | None:
-    token = prefer_context(ctx, option, token)
-    ctx.meta["has_token"] = token is not None
-    return token
+    resolved: str | None = prefer_context(ctx, option, token)
+    ctx.meta["has_token"] = resolved is not None
+    return resolved
 
 
 def _resolve_url(ctx: click.Context, option: click.Parameter, url: str | None) -> str | None:

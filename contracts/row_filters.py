@@ -245,7 +245,8 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
         operands = dict(_parse_operand(field, text) for text in condition.values)
         texts |= operands
         if condition.operator in _BOUNDS:
-            bounds.append((condition.operator, *operands))
+            [bound] = operands
+            bounds.append((condition.operator, bound))
         else:
             sets.append(set(operands))
     if field.type == "timestamp" and len({value.tzinfo is None for value in texts if value}) > 1:

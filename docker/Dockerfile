@@ -1,6 +1,6 @@
 # One department's node. Build from the repository root:
 #   docker build -f docker/Dockerfile -t concordat .
-ARG BASE=python:3.13-slim-trixie
+ARG BASE=python:3.14-slim-trixie
 
 FROM ${BASE} AS build
 WORKDIR /src

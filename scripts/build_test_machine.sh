@@ -12,7 +12,6 @@ kubernetes_version=1.34.3
 conda_packages=(
     kubernetes-{server,node,client}="$kubernetes_version" kubernetes-helm=4.2.0 etcd=3.4.16
     coredns=1.8.4 traefik=3.7.1
-    python=3.13 pip # as in the Dockerfile, so that pip chooses the same wheels
 )
 debian_packages=(
     docker.io docker-cli docker-buildx docker-compose containerd runc containernetworking-plugins
@@ -29,10 +28,12 @@ build_system() {
     local archive='tar -C "$1" --one-file-system --exclude="./dev/*" --exclude="./var/cache/apt/*" \
         --exclude="./var/lib/apt/lists/*" --create . --file'
     IMAGES="$directory/images" unshare --mount mmdebstrap --quiet --variant=apt \
-        --include=python3,python3-venv,ca-certificates,passwd,mount \
+        --include=ca-certificates,passwd,mount \
         --aptopt='Acquire::Check-Valid-Until "false"' \
         --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
         --dpkgopt='path-exclude=/usr/share/locale/*' \
+        --customize-hook='bash scripts/copy_python.sh "$1"' \
+        --customize-hook='cp -P "$1"/usr/local/bin/python3.* "$1/usr/local/bin/python3"' \
         --customize-hook="$archive \"\$IMAGES/python.tar\"" \
         --customize-hook="$install nginx prometheus" \
         --customize-hook="$archive \"\$IMAGES/servers.tar\"" \
@@ -48,7 +49,7 @@ download_programs_and_wheels() {
     cp "$environment"/bin/{etcd,helm,coredns,traefik,kubectl,kubelet} \
         "$environment"/bin/kube-{apiserver,controller-manager,scheduler,proxy} "$directory/bin"
     for lock in docker/{build,requirements}.lock; do
-        "$environment/bin/python" -m pip download -qq --no-deps --require-hashes \
+        .venv/bin/python -m pip download -qq --no-deps --require-hashes \
             --only-binary :all: --dest "$directory/wheels" -r "$lock"
     done
 }

@@ -12,7 +12,6 @@ cd "$(dirname "$0")/.."
 keycloak_version=26.4.0  # also in tests/support/interop_tools.py
 generator_version=7.16.0 # likewise
 tessera_version=1.0.4    # likewise
-go_version=1.26.8
 mysql_version=9.6.0 # also in tests/support/interop_tools.py
 actionlint_version=1.7.12 # likewise
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
@@ -28,7 +27,7 @@ fi
 
 bash scripts/install_test_packages.sh interop
 if ! type javac mvn go >/dev/null 2>&1; then
-    echo "Install JDK 17 or later, Maven and Go, then try again." >&2
+    echo "Install JDK 25, Maven and Go 1.27, then try again." >&2
     exit 1
 fi
 
@@ -52,17 +51,7 @@ build_generator() {
         compile dependency:copy-dependencies -DoutputDirectory="$PWD/$1/lib"
 }
 
-# Debian's Go is too old for Tessera, but it can download and verify a newer toolchain as a module.
 build_tessera() {
-    local toolchain
-    toolchain="golang.org/toolchain@v0.0.1-go$go_version.$(go env GOOS)-$(go env GOARCH)"
-    if [ "$(go env GOVERSION)" != "go$go_version" ]; then
-        GOMODCACHE="$PWD/modules" go mod download -modcacherw "$toolchain"
-        export GOROOT="$PWD/modules/$toolchain"
-        chmod -R +x "$GOROOT/bin" "$GOROOT/pkg/tool"
-        find "$GOROOT" -name _go.mod -execdir cp {} go.mod ";" # as Go 1.21 and later do
-        PATH="$GOROOT/bin:$PATH"
-    fi
     GOBIN="$PWD/$1" go install "github.com/transparency-dev/tessera/cmd/fsck@v$tessera_version"
 }
 
@@ -133,7 +122,7 @@ install_tool "openapi-generator-$generator_version" build_generator
 install_tool "tessera-$tessera_version" build_tessera
 install_tool "mysql-$mysql_version" build_mysql
 install_tool "actionlint-$actionlint_version" build_actionlint
-for version in 3.11 3.12 3.14; do # also in tests/support/interop_tools.py
+for version in 3.11 3.15; do # also in tests/support/interop_tools.py
     bash scripts/install_python.sh "$version" >/dev/null
 done
 install_in_venv api-tools build_api_tools \

@@ -14,7 +14,6 @@ need_file() { # a pattern of paths, and the Debian package that has a match
     compgen -G "$1" >/dev/null || packages+=("$2")
 }
 
-bash scripts/find_python.sh >/dev/null 2>&1 || packages+=(python3 python3-venv)
 need make make
 need git git
 need mkfs.ext4 e2fsprogs
@@ -43,9 +42,6 @@ need_file '/usr/lib/postgresql/*/bin/initdb' postgresql
 need mariadbd mariadb-server
 
 if [ "${1:-}" = interop ]; then
-    need javac default-jdk-headless
-    need mvn maven
-    need go golang-go
     need pgbouncer pgbouncer
     need pgpool pgpool2
     # Firebird's embedded engine, without a service. The package's name contains its version.

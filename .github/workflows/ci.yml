@@ -46,8 +46,8 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
-      - run: make demo PYTHON=python3.13
+          python-version-file: .python-version
+      - run: make demo
       - name: Show the nodes' logs
         if: failure()
         run: tail -n 100 "${TMPDIR:-/tmp}"/concordat-demo-*/*/node.log

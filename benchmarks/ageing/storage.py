@@ -37,7 +37,7 @@ def measure_storage(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
 def measure_directory_bytes(directory: Path) -> int:
     """Compact the LevelDB stores in a directory, and return the disk space of all its files."""
     for marker in list(directory.rglob("CURRENT")):
-        store = leveldb.DB(str(marker.parent), compression=leveldb.COMPRESSION)
+        store = leveldb.DB(str(marker.parent))
         with closing(store):
             store.compact_range(start=b"\x00", stop=b"\xff")
     return sum(512 * path.stat().st_blocks for path in directory.rglob("*"))

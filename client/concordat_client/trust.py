@@ -138,7 +138,7 @@ class TrustRoot:
         if not is_first and decoded["continues"] is None:
             raise InvalidProof("the genesis is not canonically encoded")
         self._verify_founders(decoded["departments"], content["signatures"], require_all=is_first)
-        self.ledger_ids = (self.ledger_id,)
+        self.ledger_ids: tuple[bytes, ...] = (self.ledger_id,)
         if not is_first:
             predecessor = decoded["continues"]
             self.ledger_ids += (

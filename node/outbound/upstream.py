@@ -364,8 +364,6 @@ class _AccessTokenCache:
                 algorithm=settings.oauth_signing_algorithm,
             )
             login = ClientAuth(client_id, None, "none")  # adds only the client ID
-        elif method == "client_secret_basic":  # Authlib omits the encoding of RFC 6749 §2.3.1
-            login = ClientAuth(quote_plus(client_id), quote_plus(secret), method)
         else:
             login = ClientAuth(client_id, secret, method)
         url, headers, form = login.prepare(

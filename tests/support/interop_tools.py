@@ -37,9 +37,9 @@ ACTIONLINT = _CACHE / "actionlint-1.7.12" / "bin" / "actionlint"
 
 PYTHONS = {
     version: PROJECT / ".pythons" / version / "bin" / f"python{version}"
-    for version in ("3.11", "3.12", "3.14")
+    for version in ("3.11", "3.15")
 }
-"""Interpreters without packages, from `scripts/install_python.sh`."""
+"""Interpreters without packages: 3.11 for earlier releases, and 3.15 for the client."""
 
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 """A JVM option that speeds up short runs."""

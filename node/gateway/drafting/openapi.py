@@ -218,7 +218,7 @@ class _OpenApiReader:
         is_exploded = (as_text(node.get("explode")) or str(style == "form")).lower() == "true"
         is_free_form = style == "deepObject" and (shape.is_open or shape.is_array)
         if is_free_form or (shape.members and (is_exploded or style == "deepObject")):
-            members = shape.members | ({"*": []} if is_free_form else {})
+            members = dict.fromkeys([*shape.members, "*"] if is_free_form else shape.members)
             return [Parameter(f"{name}[{m}]" if style == "deepObject" else m) for m in members]
         if is_exploded or not shape.is_array:
             return [Parameter(name)]

@@ -776,7 +776,7 @@ def _parse_url(text: str) -> sqlalchemy.URL:
         from node.gateway.sources.drivers.postgresql import parse_url
 
         return parse_url(text)
-    with suppress(ValueError):  # its message may quote a part of the password
+    with suppress(exc.ArgumentError, ValueError):  # they may quote a part of the password
         url = sqlalchemy.make_url(text)
         if not (url.get_backend_name() in ("mysql", "mariadb") and "," in (url.host or "")):
             return url

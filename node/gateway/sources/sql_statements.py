@@ -368,7 +368,7 @@ def build_select(
     has_literals = needs_literals(dialect, predicates)
     for index, predicate in enumerate(predicates):
         column, kind = table.c[predicate.column], kinds[predicate.column]
-        operands = [
+        operands: list[sqlalchemy.ColumnElement[Any]] = [
             sqlalchemy.literal_column(_write_sql_server_literal(value))
             if has_literals
             else cast_operand(dialect, sqlalchemy.bindparam(f"value_{index}_{number}"), kind)

@@ -95,7 +95,7 @@ def open_database(path: Path, *, corruption_remedy: str, **options: Any) -> Any:
             str(path),
             create_if_missing=True,
             paranoid_checks=True,
-            compression=leveldb.COMPRESSION,
+            compression="snappy",
             **options,
         )
     except (leveldb.CorruptionError, StoreCorrupt) as error:

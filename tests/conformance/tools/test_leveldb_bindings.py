@@ -1,24 +1,19 @@
-"""A ledger store survives a change of Python version, and with it of the LevelDB binding."""
+"""A store that 0.5.0 wrote with `plyvel`, on Python 3.11, opens whole with `plyvel-next`."""
 
 import json
 import os
-import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 from support.factories import InMemoryConsortium
 from support.interop_tools import PYTHONS
 from support.paths import PROJECT
-from support.requirements import needs_file
 from support.write_load import verify
+from system.upgrade.installations import OLD_COMMIT, Installation
 
 pytestmark = pytest.mark.interop
-
-PACKAGES = (
-    "cffi|cramjam|google-crc32c|msgspec|plyvel|plyvel-next|pynacl|structlog|typing-extensions"
-)
-"""What `TAKE_OVER` imports. Installing the whole lock file would take too long."""
 
 TAKE_OVER = """
 import hashlib, json, os, sys
@@ -56,39 +51,24 @@ os._exit(0)  # like a crash: the last records are only in the log
 """
 
 
-@pytest.fixture(scope="module")
-def interpreters(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[Path, str]]:
-    """Provide the interpreter and the `PYTHONPATH` of each binding."""
-    lock = (PROJECT / "docker" / "requirements.lock").read_text(encoding="utf-8")
-    pins = tmp_path_factory.mktemp("lock") / "pins.txt"
-    pins.write_text("".join(re.findall(rf"^(?:{PACKAGES})==.*\n(?: .*\n)+", lock, re.M)))
-    locked = ("--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", pins)
-    result = {}
-    for binding, python in (("plyvel", PYTHONS["3.11"]), ("plyvel_next", PYTHONS["3.12"])):
-        needs_file(str(python))
-        target = tmp_path_factory.mktemp(binding)
-        subprocess.run([python, "-m", "pip", "install", *locked, "--target", target], check=True)
-        result[binding] = python, f"{PROJECT}:{PROJECT / 'tests'}:{PROJECT / 'client'}:{target}"
-    return result
+def take_over(store: Path, name: str, python: str | Path, source: Path) -> dict:
+    """Run `TAKE_OVER` with a version's source, and return its report."""
+    environment = os.environ | {"PYTHONPATH": str(source / "tests")}
+    command = [python, "-c", TAKE_OVER, store, name]
+    return json.loads(subprocess.check_output(command, cwd=source, env=environment))
 
 
-@pytest.mark.parametrize("first", ["plyvel", "plyvel_next"])
-def test_bindings_take_over_each_others_store(
-    first: str, interpreters: dict[str, tuple[Path, str]], tmp_path: Path
-) -> None:
-    [second] = interpreters.keys() - {first}
-    store, left = tmp_path / "data", None
-    for number, binding in enumerate((first, second, first)):
-        python, path = interpreters[binding]
-        command = [python, "-c", TAKE_OVER, store, str(number)]
-        report = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": path}))
-        assert report["binding"].partition(".")[0] == binding
-        assert left is None or report["found"] == left
-        assert any(log.stat().st_size for log in store.glob("*.log"))
-        if binding == "plyvel_next":
-            assert report["ratio"] < 1, "the tables are not compressed"
-        left = report["left"]
+def test_store_that_plyvel_left_in_a_crash_opens_whole(tmp_path: Path) -> None:
+    old, store = Installation(tmp_path), tmp_path / "data"
+    old.extract_commit(OLD_COMMIT)
+    old.install(PYTHONS["3.11"])
+    before = take_over(store, "old", old.folder / "venv/bin/python", old.source)
+    assert before["binding"].partition(".")[0] == "plyvel"
+    assert any(store.glob("*.ldb")) and any(log.stat().st_size for log in store.glob("*.log"))
 
+    after = take_over(store, "new", sys.executable, PROJECT)
+    assert after["found"] == before["left"]
+    assert after["ratio"] < 1, "the tables are not compressed"
     genesis = InMemoryConsortium(("health", "housing"), voter_count=1).genesis_file
     (tmp_path / "genesis.json").write_bytes(genesis.to_json())
     verify(tmp_path / "genesis.json", store)

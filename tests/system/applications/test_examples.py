@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from concordat_client import Client, GrantRequest
 from support.dev_consortium import ADA, DevConsortium
-from support.requirements import needs_tool
+from support.interop_tools import PYTHONS
+from support.requirements import needs_file, needs_tool
 from support.runbook_commands import code_blocks
 
 pytestmark = pytest.mark.slow
@@ -46,6 +47,17 @@ def test_python_example_decides_applications(node: DevConsortium, project: Path)
     program = (sys.executable, project / "examples" / "bus_pass.py")
     first = check(run(node, project, (*program, *APPLICANTS)))
     assert check(run(node, project, (*program, *APPLICANTS))) != first, "no response is replayed"
+
+
+@pytest.mark.interop
+def test_client_works_on_a_later_python_than_the_node(
+    node: DevConsortium, project: Path, tmp_path: Path
+) -> None:
+    needs_file(str(PYTHONS["3.15"]))
+    subprocess.run([PYTHONS["3.15"], "-m", "venv", tmp_path], check=True)
+    python = tmp_path / "bin" / "python"
+    subprocess.run([python, "-m", "pip", "install", project / "client"], check=True)
+    check(run(node, project, (python, project / "examples" / "bus_pass.py", *APPLICANTS)))
 
 
 def test_guide_snippets_save_bundle_and_check_proof(

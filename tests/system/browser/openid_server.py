@@ -144,7 +144,10 @@ class _Server(AuthorizationServer):
         self.register_token_generator(
             "default", BearerTokenGenerator(lambda **_: generate_token(42))
         )
-        self.register_grant(_grant(self), [CodeChallenge(required=True), _openid(self)])
+        self.register_grant(_grant(self), [CodeChallenge(), _openid(self)])
+
+    def resolve_jwks(self) -> KeySet:
+        return KeySet([self.key])
 
     def save_token(self, token: Any, request: Any) -> None:
         del token, request
@@ -190,9 +193,6 @@ def _openid(server: _Server) -> OpenIDCode:
     class OpenId(OpenIDCode):
         def exists_nonce(self, nonce: str, request: Any) -> bool:
             return any(each.nonce == nonce for each in server.codes.values())
-
-        def resolve_client_private_key(self, client: Any) -> Any:
-            return server.key
 
         def get_client_claims(self, client: Any) -> dict[str, Any]:
             return {"iss": server.issuer, "aud": [CLIENT_ID]}

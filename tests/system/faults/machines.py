@@ -13,12 +13,12 @@ from os import environ
 from pathlib import Path
 
 from support.paths import PROJECT
-from support.requirements import needs_file, needs_root, needs_tool
+from support.requirements import needs_root, needs_tool
 from support.write_load import wait_for
 
 from system.faults.network import Network, temporary_network
 
-PACKAGES = "age,ca-certificates,dbus,git,make,python3-venv,sudo,systemd-sysv"
+PACKAGES = "age,ca-certificates,dbus,git,make,sudo,systemd-sysv"
 HOST_CONFIG_FILES = ("/etc/resolv.conf", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
 """Host files that configure access to package indexes."""
 
@@ -184,6 +184,7 @@ def create_image(directory: Path) -> None:
     subprocess.run(
         ["mmdebstrap", "--quiet", "--variant=apt", include, suite, directory], check=True
     )
+    subprocess.run(["bash", PROJECT / "scripts" / "copy_python.sh", directory], check=True)
 
 
 class Site:
@@ -224,7 +225,6 @@ def temporary_site(directory: Path, names: Sequence[str]) -> Iterator[Site]:
     """Yield a site for use in a fixture. Skips the test if the host cannot run one."""
     needs_root()
     needs_tool("mmdebstrap", "nsenter", "unshare", "pgrep")
-    needs_file("/usr/bin/python3")
     with contextmanager(temporary_network)(names) as network:
         site = Site(directory, network)
         try:

@@ -6,12 +6,20 @@ from pathlib import Path
 
 import pytest
 from support.paths import PROJECT
-from support.requirements import needs_file, needs_root, needs_tool
+from support.requirements import needs_root, needs_tool
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended]
 
 
 CHECKS = r"""
+echo "Without its Python, the package is refused before it has changed anything."
+python="$(realpath /usr/local/bin/python3.*)"
+mv "$python" /tmp/python
+apt-get install --yes --no-install-recommends /tmp/concordat.deb > /tmp/said 2>&1 && exit 1
+grep "needs $python" /tmp/said
+test ! -e /opt/concordat
+mv /tmp/python "$python"
+
 apt-get install --yes --no-install-recommends --reinstall systemd /tmp/concordat.deb
 systemctl is-enabled concordat
 systemd-analyze verify --man=no concordat.service concordat-backup@mnt-backups.{service,timer} \
@@ -21,7 +29,7 @@ systemctl enable concordat-backup@mnt-backups.timer
 
 echo "No other program finds the modules, and the commands find no others."
 cd /tmp
-/usr/bin/python3 -c 'import cli' && exit 1
+"$python" -c 'import importlib.util as u; assert not u.find_spec("cli")'
 mkdir strange
 echo 'raise SystemExit("a module of somebody else")' | tee strange/node.py > strange/click.py
 export PYTHONPATH=/tmp/strange
@@ -50,7 +58,6 @@ echo "All checks passed."
 def test_package_installs_with_private_modules(tmp_path: Path) -> None:
     needs_root()
     needs_tool("mmdebstrap", "dpkg-deb")
-    needs_file("/usr/bin/python3")
     subprocess.run([PROJECT / "docker" / "deb", tmp_path], check=True)
     (package,) = tmp_path.glob("concordat_*.deb")
     checks = tmp_path / "checks"
@@ -58,6 +65,7 @@ def test_package_installs_with_private_modules(tmp_path: Path) -> None:
     done = subprocess.run(
         [
             *("mmdebstrap", "--variant=apt", "--format=null"),
+            f'--customize-hook=bash {PROJECT}/scripts/copy_python.sh "$1"',
             f"--customize-hook=upload {package} /tmp/concordat.deb",
             f"--customize-hook=upload {checks} /tmp/checks",
             '--customize-hook=chroot "$1" bash -eux /tmp/checks',

@@ -134,8 +134,8 @@ def test_documented_command_installs_the_server(
     # Only the tool in the command is on PATH, because pipx would delegate to uv.
     programs = tmp_path / "programs"
     programs.mkdir()
-    (programs / "python3").symlink_to(sys.executable)
-    if (tool := line.split()[0]) != "python3":
+    (programs / "python3.14").symlink_to(sys.executable)
+    if (tool := line.split()[0]) != "python3.14":
         needs_file(str(TOOLS / tool))
         (programs / tool).symlink_to(TOOLS / tool)
     if source != "clone":

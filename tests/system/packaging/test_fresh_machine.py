@@ -1,4 +1,4 @@
-"""The README's two commands on the Python versions that `.ci/run` leaves out, and the workflow."""
+"""What a fresh machine runs: Python's installation, the README's two commands and the workflow."""
 
 import os
 import shlex
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.interop_tools import ACTIONLINT, PYTHONS
+from support.interop_tools import ACTIONLINT
 from support.node_user import public_directory
 from support.paths import PROJECT
 from support.requirements import needs_file, needs_tool
@@ -33,15 +33,24 @@ def run(*command: str | Path, cwd: Path = PROJECT) -> None:
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("version", ["3.12", "3.14"])
-def test_demo_and_tests_pass_in_a_clone_of_the_last_commit(version: str) -> None:
+def test_demo_and_tests_pass_in_a_clone_of_the_last_commit() -> None:
     needs_tool("git", "make")
-    python = PYTHONS[version]
-    needs_file(str(python))
     with public_directory() as clone:
         run("git", "clone", "--quiet", PROJECT, clone)
         for line in page_section("Try it", guide="README.md"):
-            run(*shlex.split(line, comments=True), f"PYTHON={python}", cwd=clone)
+            run(*shlex.split(line, comments=True), cwd=clone)
+
+
+def test_documented_python_trusts_the_certificate_authorities_of_the_system(tmp_path: Path) -> None:
+    needs_tool("micromamba")
+    for line in page_section("Prerequisites"):
+        line = line.replace("/opt/python", str(tmp_path)).replace("/usr/local/bin", str(tmp_path))
+        run(*shlex.split(line))
+    python = tmp_path / "python3.14"
+    run("env", f"PYTHON={python}", "bash", "scripts/find_python.sh")
+    script = "import ssl; print(ssl.get_default_verify_paths().cafile, end='')"
+    ca_file = subprocess.check_output([python, "-c", script], env={}, text=True)
+    assert Path(ca_file).samefile("/etc/ssl/certs/ca-certificates.crt")
 
 
 def test_workflow_is_valid_and_runs_every_stage() -> None:

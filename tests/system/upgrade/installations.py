@@ -2,12 +2,15 @@
 
 import shutil
 import subprocess
-import venv
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 from support.paths import PROJECT
-from support.requirements import needs_tool, skip_or_fail
+from support.requirements import needs_file, needs_tool, skip_or_fail
+
+OLD_COMMIT = "f45a28714eb3f833f58e60810bb12bc8352c15f9"
+"""A commit with the formats, the client and the verifiers of 0.5.0."""
 
 
 @dataclass(frozen=True)
@@ -43,9 +46,10 @@ class Installation:
                 (self.source / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(PROJECT / name, self.source / name)
 
-    def install(self) -> None:
+    def install(self, python: Path = Path(sys.executable)) -> None:
         """Install the locked dependencies and the server as upgrading.md does, and the client."""
-        venv.create(self.folder / "venv", symlinks=True, with_pip=True)
+        needs_file(str(python))
+        subprocess.run([python, "-m", "venv", self.folder / "venv"], check=True)
         pip = ("pip", "install", "--no-deps")
         self.check_output(
             *(*pip, "--require-hashes", "--only-binary", ":all:"),

@@ -6,6 +6,7 @@ tests run in the order of this file. An application with the old client makes lo
 """
 
 import json
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -15,6 +16,7 @@ from typing import Any
 
 import pytest
 from support import trial_release
+from support.interop_tools import PYTHONS
 from support.requirements import needs_tool
 from support.reverse_proxy import Proxy, run_haproxy
 from support.write_load import wait_for
@@ -30,14 +32,11 @@ from system.upgrade.consortium import (
     SECOND_PROVIDER,
     UpgradeConsortium,
 )
-from system.upgrade.installations import Installation
+from system.upgrade.installations import OLD_COMMIT, Installation
 from system.upgrade.lookups import LookupLoad, run_application
 from system.upgrade.verifiers import collect_verdicts, write_forgery
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
-
-OLD_COMMIT = "f45a28714eb3f833f58e60810bb12bc8352c15f9"
-"""A commit with the formats, the client and the verifiers of 0.5.0."""
 
 NEW_TERMS = {
     "new-term": {"purpose": "dpv:ResearchAndDevelopment", "keep_days": 30},
@@ -127,7 +126,7 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> tuple[Installation, In
     trial_release.change_node(new.source)
     trial_release.change_client(new.source)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(Installation.install, (old, new)))
+        list(pool.map(Installation.install, (old, new), (PYTHONS["3.11"], Path(sys.executable))))
     return old, new
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from fastapi import APIRouter, Path
@@ -144,7 +144,7 @@ def _as_problems() -> Iterator[None]:
 def _describe_terms(
     department: DepartmentContext, terms: ConsentTerms, grant: Grant
 ) -> ConsentOffer:
-    values = msgspec.structs.asdict(terms) | {"fields": list(terms.fields)}
+    values: dict[str, Any] = msgspec.structs.asdict(terms) | {"fields": list(terms.fields)}
     values |= {name: values[name].hex() for name in _BINARY_TERMS}
     return ConsentOffer(
         consumer=grant.consumer,

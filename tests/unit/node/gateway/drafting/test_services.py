@@ -148,7 +148,8 @@ def test_yaml_bombs_and_odd_keys_are_harmless() -> None:
         (b'<description xmlns="http://www.w3.org/ns/wsdl"/>', "WSDL 2.0"),
         (b'<!DOCTYPE a [<!ENTITY e SYSTEM "file:///etc/passwd">]><a>&e;</a>', "DTD"),
         (b"[" * 100_000, "nested too deeply"),
-        (b"a: " + b"[" * 100_000, "nested too deeply"),
+        (b"a: " + b"[" * 500 + b"]" * 500, "nested too deeply"),
+        (b"a: " + b"[" * 100_000, "exceeded maximum nesting depth"),  # LibYAML's own limit
         (b"\xff\x00\x01", "not JSON"),
         (b"", "not an OpenAPI"),
         (b"<a", "not well-formed"),
