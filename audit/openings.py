@@ -58,7 +58,7 @@ class OpenedGroup(JsonObject, frozen=True):
     further_fields: list[str] = []
 
     @classmethod
-    def from_group(cls, group: TagGroup) -> "OpenedGroup":
+    def from_group(cls, group: TagGroup) -> OpenedGroup:
         """Convert a group to its JSON form."""
         tags = [tag.hex() for tag in group.tags]
         return cls(list(group.fields), tags, list(group.further_fields))

@@ -35,8 +35,8 @@ class Cost:
     hashes: float
     fsyncs: int
 
-    def __add__(self, other: "Cost") -> "Cost":
-        return Cost(*map(add, astuple(self), astuple(other)))
+    def __add__(self, other: Cost) -> Cost:
+        return Cost(*map(add, astuple(self), astuple(other), strict=True))
 
     def rate_max(self, primitives: Primitives, cores: int, in_flight: int) -> float:
         """Return the maximum operations per second with `in_flight` concurrent operations."""

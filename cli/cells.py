@@ -50,7 +50,7 @@ def show_last_valid_times(columns: Sequence[str], rows: Iterable[Sequence[Any]])
         is_end = name.endswith(END_NAMES) and is_timestamp(name, value)
         return get_last_valid_ms(value) if is_end else value
 
-    return [list(map(convert, columns, row)) for row in rows]
+    return [list(map(convert, columns, row, strict=False)) for row in rows]
 
 
 def flatten(item: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:

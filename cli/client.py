@@ -282,7 +282,7 @@ def _response_error(response: httpx2.Response) -> CommandError:
         code = problem.get("code", problem["type"].rpartition(":")[2])
         text = f"{code}: {problem['title']} ({problem['detail']})"
         return CommandError(text, problem["remedy"], code=code)
-    except (ValueError, KeyError, AttributeError):
+    except ValueError, KeyError, AttributeError:
         if response.status_code == 407:
             return CommandError("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
         if response.status_code in (502, 503, 504):

@@ -54,7 +54,7 @@ def load(name: str) -> SavedContext:
         raise CommandError(f"other users can access {path}", f"Run `chmod 600 {path}`.")
     try:
         return msgspec.json.decode(read_text_file(path), type=SavedContext)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         remedy = f"Run `concordat logout {name}`, and log in again."
         raise CommandError(f"{path} is corrupt", remedy) from None
 

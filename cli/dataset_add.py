@@ -200,7 +200,7 @@ def dataset_add(
 
 def publish_offer(
     client: Client,
-    plan: "SourcePlan",
+    plan: SourcePlan,
     offer: dict[str, Any],
     prompter: Prompter,
     output: Output,
@@ -284,7 +284,7 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
 
 def _complete_offer(
     client: Client,
-    plan: "TableSourcePlan",
+    plan: TableSourcePlan,
     terms: dict[str, Any],
     prompter: Prompter,
     published: dict[str, Any] | None,
@@ -308,7 +308,7 @@ def _complete_offer(
     return offer, subjects.answered
 
 
-def _check_no_column_is_left_out(plan: "TableSourcePlan") -> None:
+def _check_no_column_is_left_out(plan: TableSourcePlan) -> None:
     if reasons := plan.draft.left_out:
         options = " ".join(f"--field {field['name']}" for field in plan.draft.offer["fields"])
         raise CommandError(
@@ -318,7 +318,7 @@ def _check_no_column_is_left_out(plan: "TableSourcePlan") -> None:
 
 
 def _choose_fields(
-    plan: "TableSourcePlan", terms: dict[str, Any], prompter: Prompter
+    plan: TableSourcePlan, terms: dict[str, Any], prompter: Prompter
 ) -> dict[str, dict[str, Any]]:
     """Return the selected fields by name. A mistyped answer is asked for again."""
     available = {field["name"]: dict(field) for field in plan.draft.offer["fields"]}
@@ -349,7 +349,7 @@ def _ask_list(prompter: Prompter, question: str) -> list[str]:
     return prompter.ask(question, "", default="").replace(",", " ").split()
 
 
-def _check_every_row(plan: "TableSourcePlan", fields: Sequence[SourceField]) -> None:
+def _check_every_row(plan: TableSourcePlan, fields: Sequence[SourceField]) -> None:
     """Read every row as a lookup would. Raises CommandError if a value does not fit its field."""
     error_console.print("checking every row")
     if errors := plan.find_errors(fields):
@@ -380,7 +380,7 @@ def _not_published(reasons: Sequence[str], remedy: str = "") -> CommandError:
 
 def _publish(
     client: Client,
-    plan: "SourcePlan",
+    plan: SourcePlan,
     write: Callable[..., Any],
     offer: dict[str, Any],
     prompter: Prompter | None,
@@ -410,7 +410,7 @@ def _publish(
             if error.code not in ("unknown-outcome", "no-response"):
                 raise
             reason = error.message
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             reason = "interrupted"
     raise CommandError(
         f"{plan.name} may or may not be published, so its source stays in node.toml: {reason}",

@@ -95,7 +95,7 @@ def _read_grants(file: Path) -> Grants:
             | {name: entry[name] for name in ("fields", "application") if name in entry}
             for entry in entries
         }
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise CommandError(
             f"{file} is not a list of client, service and grant_id", "See docs/reference/cli.md."
         ) from None

@@ -61,7 +61,7 @@ def _check_output_file(arguments: list[str]) -> None:
 def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     try:
         yield
-    except (click.exceptions.Exit, BrokenPipeError):
+    except click.exceptions.Exit, BrokenPipeError:
         raise
     except KeyboardInterrupt:
         click.echo("\nAborted!", err=True)

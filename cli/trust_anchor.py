@@ -76,6 +76,6 @@ def _proves_one_history(client: Client, one: Checkpoint, other: Checkpoint) -> b
             new_root=new.root,
             proof=hashes_of(b"".join(map(b64decode, proof["hashes"]))),
         )
-    except (CommandError, LedgerError, KeyError, TypeError, ValueError):
+    except CommandError, LedgerError, KeyError, TypeError, ValueError:
         return False
     return True

@@ -4,7 +4,6 @@ All text is escaped, and the same input gives the same bytes.
 """
 
 import itertools
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil, log10
@@ -14,10 +13,6 @@ from xml.sax.saxutils import escape
 
 import pygal
 from pygal.style import Style
-
-# pygal installs an import hook for its map plugins that lacks `find_spec`. On Python 3.11, it makes
-# every later import of a missing optional module emit an ImportWarning.
-sys.meta_path[:] = [finder for finder in sys.meta_path if hasattr(finder, "find_spec")]
 
 _CELL_PX = 34
 _CHAR_PX = 7

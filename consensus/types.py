@@ -134,7 +134,7 @@ class Configuration(msgspec.Struct, frozen=True):
         """All voters and learners, sorted."""
         return tuple(sorted({*self.voters, *self.incoming, *self.learners}))
 
-    def may_become(self, after: "Configuration") -> bool:
+    def may_become(self, after: Configuration) -> bool:
         """Return True if `after` is a valid next configuration (Raft §6).
 
         A single step enters joint consensus, leaves it, or changes only the learners.

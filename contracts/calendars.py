@@ -97,7 +97,7 @@ class WorkingDays:
     make_up_days: frozenset[int]
 
     @classmethod
-    def from_calendar(cls, calendar: Calendar) -> "WorkingDays":
+    def from_calendar(cls, calendar: Calendar) -> WorkingDays:
         """Convert a calendar that `parse_calendar` has validated."""
         return cls(
             offset_ms(calendar.utc_offset),

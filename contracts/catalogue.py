@@ -481,7 +481,7 @@ class Condition(NamedTuple):
         """Whether null satisfies the condition. Never true for a subject field."""
         return None in self.operands
 
-    def without_null(self) -> "Condition":
+    def without_null(self) -> Condition:
         """Return the condition for the values other than null. It may have no operands."""
         if not self.tests_null:
             return self
@@ -707,7 +707,7 @@ def canonicalize(field: SourceField, value: str | int | bool) -> str | int | boo
         raise ValueError(f"a {field.type} cannot contain NUL")
     try:
         native = to_native(field, value)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise ValueError(f"expected a {field.type} such as {_EXAMPLES[field.type]}") from None
     return f"{native:f}" if isinstance(native, Decimal) else str(native.isoformat())
 

@@ -576,7 +576,7 @@ class Grant(Format, frozen=True):
             self.total.size_bytes - self.before.size_bytes,
         )
 
-    def with_receipts(self, added: Counts, receipts: ListHead, *, time_ms: int) -> "Grant":
+    def with_receipts(self, added: Counts, receipts: ListHead, *, time_ms: int) -> Grant:
         """Return a copy with `added` usage counted and `receipts` as the new receipt list head."""
         rate = self.request.limits.rate
         window = 0 if rate is None else time_ms // rate.window_ms

@@ -61,7 +61,7 @@ class Issuer(Format, frozen=True):
     scope: Annotated[str, Meta(max_length=500, pattern=rf"\A{SCOPE_PATTERN}\Z")] = DEFAULT_SCOPE
     spelling: Annotated[str, Meta(max_length=100)] = ""
 
-    def keeps_identities_of(self, previous: "Issuer") -> bool:
+    def keeps_identities_of(self, previous: Issuer) -> bool:
         """Return True if a token's claims name the same people as before this update."""
         return replace(self, client_id=previous.client_id, scope=previous.scope) == previous
 

@@ -91,7 +91,7 @@ class Hours(Format, frozen=True):
         """The length of the interval in minutes."""
         return (self.until_minute - self.from_minute) % MINUTES_PER_DAY or MINUTES_PER_DAY
 
-    def intersect(self, other: "Hours") -> "Hours | str":
+    def intersect(self, other: Hours) -> Hours | str:
         """Return the intersection with `other`, or a message if it is not a single interval."""
         if self.utc_offset != other.utc_offset:
             return f"the hours use UTC{self.utc_offset}, not UTC{other.utc_offset}"
@@ -135,7 +135,7 @@ class Counts(Format, frozen=True):
     rows: Natural = 0
     size_bytes: Natural = 0
 
-    def plus(self, other: "Counts") -> "Counts":
+    def plus(self, other: Counts) -> Counts:
         """Return the sum."""
         return Counts(
             self.exchanges + other.exchanges,
@@ -143,7 +143,7 @@ class Counts(Format, frozen=True):
             self.size_bytes + other.size_bytes,
         )
 
-    def minus(self, other: "Counts") -> "Counts":
+    def minus(self, other: Counts) -> Counts:
         """Return the difference, with each component clamped at 0."""
         return Counts(
             max(0, self.exchanges - other.exchanges),
@@ -151,7 +151,7 @@ class Counts(Format, frozen=True):
             max(0, self.size_bytes - other.size_bytes),
         )
 
-    def lower_bound(self) -> "Counts":
+    def lower_bound(self) -> Counts:
         """Given sums over receipts, return amounts that the true ones are never below."""
         return Counts(
             self.exchanges,
@@ -190,7 +190,7 @@ class Limits(Format, frozen=True):
             return "a zero offset must be written +00:00"
         return None
 
-    def intersect(self, other: "Limits") -> "Limits | str":
+    def intersect(self, other: Limits) -> Limits | str:
         """Return limits that allow only what both allow, or a message if that cannot be expressed.
 
         Rate limits must have the same window length, and hours the same UTC offset.

@@ -62,7 +62,7 @@ class Contract:
     by_host: bool = True
     attempts_max: int | None = None
     since: int = 1
-    previous: "Contract | None" = None
+    previous: Contract | None = None
     for_access_log: Callable[[View, Any], bool] | None = None
 
 

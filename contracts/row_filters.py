@@ -315,7 +315,7 @@ def parse_row_condition(text: str) -> RowCondition:
 
 
 def _split_operands(field: str, text: str) -> list[str | None]:
-    # The `csv` module of Python 3.11 does not tell whether a value was quoted.
+    # The `csv` module cannot tell a quoted `null` from a bare one.
     values: list[str | None] = []
     rest = f"{text},"
     while rest:

@@ -59,15 +59,13 @@ in the grant's value, so that a grant occupies a single key.
 
 from collections.abc import Iterable
 from enum import Enum
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
 from ledger.blocks import VoterSets
 from ledger.codec import Decoder, Format, encode
 from ledger.tree import EMPTY_LIST, ListHead, parse_list_head
-
-Value = TypeVar("Value")
 
 DECODE_CACHE_MAX = 4_096
 """Maximum size of the decode cache passed on to the next block. A larger cache is cleared."""
@@ -197,7 +195,7 @@ class Overlay:
         value = (self.writes if key in self._stale else self._writes).get(key)
         return self._view.get(key) if value is None else value
 
-    def read(self, key: bytes, decoder: Decoder[Value]) -> Value | None:
+    def read[Value](self, key: bytes, decoder: Decoder[Value]) -> Value | None:
         """Return the decoded value at `key`, or None. A key must always use the same decoder."""
         cached: Any = self._decoded.get(key)
         if cached is not None:
@@ -288,7 +286,7 @@ class Overlay:
         return EMPTY_LIST if stored is None else parse_list_head(stored)
 
 
-def read(view: View, key: bytes, decoder: Decoder[Value]) -> Value | None:
+def read[Value](view: View, key: bytes, decoder: Decoder[Value]) -> Value | None:
     """Return the decoded value at `key`, or None. A key must always use the same decoder."""
     if isinstance(view, Overlay):
         return view.read(key, decoder)

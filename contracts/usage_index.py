@@ -233,7 +233,7 @@ class AccessItem(NamedTuple):
     terms_digest: bytes
 
     @classmethod
-    def from_bytes(cls, item: bytes) -> "AccessItem":
+    def from_bytes(cls, item: bytes) -> AccessItem:
         """Decode an item of ACCESS_ITEM_BYTES bytes."""
         time_ms = int.from_bytes(item[ACCESS_ID_BYTES:-HASH_BYTES], "big")
         return cls(item[:ACCESS_ID_BYTES], time_ms, item[-HASH_BYTES:])

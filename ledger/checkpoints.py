@@ -92,7 +92,7 @@ def parse_checkpoint(text: bytes) -> Checkpoint:
             tree_size=int(lines[1]),
             root=base64.b64decode(lines[2], validate=True),
         )
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         raise Malformed("checkpoint", "a line is unreadable") from None
     if (
         checkpoint.body() != text
@@ -233,7 +233,7 @@ class Certificate(Format, frozen=True):
     signers: Annotated[tuple[Cosignature, ...], Meta(min_length=1, max_length=SIGNERS_MAX)]
 
     @classmethod
-    def of(cls, checkpoint: Checkpoint, cosignatures: Sequence[Cosignature]) -> "Certificate":
+    def of(cls, checkpoint: Checkpoint, cosignatures: Sequence[Cosignature]) -> Certificate:
         """Build a certificate from a checkpoint and its cosignatures, given in any order."""
         return cls(
             ledger_id=checkpoint.ledger_id,

@@ -20,7 +20,7 @@ import unicodedata
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar, TypeAlias
 
 import msgspec
 from msgspec import inspect
@@ -41,9 +41,8 @@ from ledger.unknown_fields import UnknownFields
 #
 # Rule 1. Unicode Normalization Form C (UAX #15), so that a name has only one representation.
 # Rule 2. Only code points assigned in Unicode 14.0. Normalization of assigned characters never
-#         changes (UAX #15 §3, stability), but each Python ships a different Unicode version, from
-#         14.0 in 3.11 to 16.0 in 3.14. Without a fixed repertoire, two honest nodes could
-#         disagree on whether a string is valid.
+#         changes (UAX #15 §3, stability), but each Python ships a different Unicode version.
+#         Without a fixed repertoire, two honest nodes could disagree on whether a string is valid.
 # Rule 3. No control characters except line feed and tab, so that what is printed is what was
 #         signed.
 # Rule 4. No bidirectional embeddings, overrides or isolates (UAX #9 §2.1 to §2.5), which reorder
@@ -53,7 +52,7 @@ from ledger.unknown_fields import UnknownFields
 # They do not apply to `ledger.types.DataText`, which never reaches the ledger.
 
 # Inclusive ranges of code points assigned in Unicode 15.0, 15.1 and 16.0 (UCD DerivedAge.txt).
-# Python 3.11 does not know them. Later versions up to 3.14 do, and must reject them too.
+# Python 3.14 knows them, but rule 2 rejects them.
 _ASSIGNED_SINCE: tuple[tuple[int, int], ...] = (
     (0x897, 0x897), (0xCF3, 0xCF3), (0xECE, 0xECE), (0x1B4E, 0x1B4F),
     (0x1B7F, 0x1B7F), (0x1C89, 0x1C8A), (0x2427, 0x2429), (0x2FFC, 0x2FFF), (0x31E4, 0x31E5),
@@ -127,8 +126,6 @@ def _is_later_than_14(code_point: int) -> bool:
     position = bisect_right(_STARTS, code_point) - 1
     return position >= 0 and code_point <= _ASSIGNED_SINCE[position][1]
 
-
-Value = TypeVar("Value")
 
 _ENCODER = msgspec.msgpack.Encoder()
 
@@ -268,7 +265,7 @@ def _flatten(value: Any) -> Iterator[Any]:
         yield value
 
 
-def check_rules_version(value: Value, rules: int) -> Value:
+def check_rules_version[Value](value: Value, rules: int) -> Value:
     """Return `value` if this rules version allows it in a record. Raises Malformed otherwise."""
     if type(value) not in _STABLE_TYPES and required_rules_version(value) > rules:
         raise Malformed(
@@ -279,7 +276,7 @@ def check_rules_version(value: Value, rules: int) -> Value:
     return value
 
 
-def restrict_to_rules(value: Value, rules: int) -> Value:
+def restrict_to_rules[Value](value: Value, rules: int) -> Value:
     """Return `value` with the fields of later rules versions reset to their defaults.
 
     Call it before computing a hash or a commitment of something that another node will receive.
@@ -320,7 +317,7 @@ def encode_for_peer(value: Any, rules: int) -> bytes:
     return encode(restrict_to_rules(value, rules))
 
 
-class Decoder(Generic[Value]):
+class Decoder[Value]:
     """Decodes and validates one format.
 
     Args:
@@ -414,7 +411,7 @@ class Decoder(Generic[Value]):
         raise NewerFormatVersion(self._what, unknown.descriptions[0], known=known) from None
 
 
-def parse_known_fields(parse: Callable[[bytes], Value], data: bytes) -> Value:
+def parse_known_fields[Value](parse: Callable[[bytes], Value], data: bytes) -> Value:
     """Parse `data`, and ignore whatever a later version added to it.
 
     The caller must not use enumerations and version numbers, which may be placeholders.

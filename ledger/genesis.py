@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -271,7 +271,7 @@ class _GenesisJson(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     fingerprint: str
     genesis: str
     signatures: tuple[dict[str, str], ...]
-    continues: "_GenesisJson | None" = None
+    continues: _GenesisJson | None = None
 
 
 class _EnrolmentJson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -279,9 +279,6 @@ class _EnrolmentJson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     fingerprint: str
     enrolment: str
     signatures: tuple[str, ...]
-
-
-_Content = TypeVar("_Content", bound=msgspec.Struct)
 
 
 def fingerprint(digest: bytes) -> str:
@@ -305,7 +302,7 @@ class GenesisFile:
     genesis: Genesis
     genesis_bytes: bytes
     signatures: tuple[FounderSignature, ...]
-    predecessor: "GenesisFile | None" = None
+    predecessor: GenesisFile | None = None
 
     @property
     def ledger_id(self) -> bytes:
@@ -332,7 +329,7 @@ class GenesisFile:
         return fingerprint(self.ledger_id)
 
     @property
-    def lineage(self) -> "tuple[GenesisFile, ...]":
+    def lineage(self) -> tuple[GenesisFile, ...]:
         """The genesis files of all predecessors, oldest first, followed by this one."""
         return (*(() if self.predecessor is None else self.predecessor.lineage), self)
 
@@ -366,7 +363,7 @@ class GenesisFile:
             continues=None if self.predecessor is None else self.predecessor._json(),
         )
 
-    def signed(self, department: str, signer: SigningKey) -> "GenesisFile":
+    def signed(self, department: str, signer: SigningKey) -> GenesisFile:
         """Return a copy of the file that carries only this founder's signature.
 
         Raises:
@@ -379,7 +376,7 @@ class GenesisFile:
         result.check_signatures()
         return result
 
-    def merged(self, others: "Iterable[GenesisFile]") -> "GenesisFile":
+    def merged(self, others: Iterable[GenesisFile]) -> GenesisFile:
         """Return the file with the signatures of other copies of it added.
 
         Raises:
@@ -398,7 +395,7 @@ class GenesisFile:
         result.check_signatures()
         return result
 
-    def merged_with_stored(self, stored: "GenesisFile", name: str) -> "GenesisFile":
+    def merged_with_stored(self, stored: GenesisFile, name: str) -> GenesisFile:
         """Check this successor genesis against one signed earlier, and merge them if identical.
 
         If a department signed two different successors, two groups could each continue the ledger.
@@ -615,7 +612,9 @@ def _parse_enrolment(data: bytes) -> Enrolment:
     return enrolment
 
 
-def parse_json_file(data: bytes, file_type: type[_Content], what: str) -> _Content:
+def parse_json_file[Content: msgspec.Struct](
+    data: bytes, file_type: type[Content], what: str
+) -> Content:
     """Parse a small JSON file that may have been emailed. Raises Malformed."""
     if len(data) > GENESIS_FILE_BYTES_MAX:
         raise Malformed(what, f"{len(data)} bytes, at most {GENESIS_FILE_BYTES_MAX} allowed")
@@ -639,5 +638,5 @@ def _to_base64(data: bytes) -> str:
 def _from_base64(text: str, what: str) -> bytes:
     try:
         return base64.b64decode(text.encode("ascii"), validate=True)
-    except (binascii.Error, UnicodeEncodeError):
+    except binascii.Error, UnicodeEncodeError:
         raise Malformed(what, "a field is not base64") from None

@@ -95,7 +95,7 @@ def signature_lines(lines: Sequence[str]) -> tuple[NoteSignature, ...]:
             raise Malformed("note", f"unreadable signature line {line[:40]!r}")
         try:
             raw = base64.b64decode(encoded.encode("ascii"), validate=True)
-        except (binascii.Error, UnicodeEncodeError):
+        except binascii.Error, UnicodeEncodeError:
             raise Malformed("note", "a signature line is not base64") from None
         if len(raw) < 5 or base64.b64encode(raw).decode("ascii") != encoded:
             raise Malformed("note", "a signature line is too short or not canonically encoded")

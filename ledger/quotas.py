@@ -11,14 +11,9 @@ ones evict. `select_fairly` truncates a list in round-robin order by owner.
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from heapq import nsmallest
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-Owner = TypeVar("Owner", bound=Hashable)
 
 
-class GenerationalCache(Generic[Key, Value]):
+class GenerationalCache[Key, Value]:
     """An approximate LRU cache of at most `limit` values (limit ≥ 2). Values must not be None.
 
     Values that are read or written go into the young generation. When that is full, it replaces the
@@ -62,7 +57,7 @@ class GenerationalCache(Generic[Key, Value]):
         self._young[key] = value
 
 
-class FairQuota(Generic[Owner]):
+class FairQuota[Owner: Hashable]:
     """Tracks how much of a shared limit each owner uses, in any unit.
 
     Invariant: owners with zero usage are not stored.
@@ -115,7 +110,7 @@ class FairQuota(Generic[Owner]):
         self.used = 0
 
 
-class FairEvictionIndex(Generic[Key, Owner]):
+class FairEvictionIndex[Key, Owner: Hashable]:
     """Tracks the keys of stored items under a fair quota, evicting an owner's oldest items first.
 
     Args:
@@ -167,7 +162,7 @@ class FairEvictionIndex(Generic[Key, Owner]):
             del self._sizes_by_owner[owner]
 
 
-def select_fairly(
+def select_fairly[Value, Owner: Hashable](
     items: Iterable[Value], limit: int, *, owner_of: Callable[[Value], Owner]
 ) -> list[Value]:
     """Select at most `limit` items round-robin by owner, preserving their order."""
@@ -181,7 +176,7 @@ def select_fairly(
     return [item for _, _, item in sorted(chosen, key=lambda rank: rank[1])]
 
 
-def select_eviction(owners: Mapping[Key, Owner]) -> Key:
+def select_eviction[Key, Owner: Hashable](owners: Mapping[Key, Owner]) -> Key:
     """Return the key to evict: the oldest item of the owner that has the most items.
 
     Args:

@@ -65,7 +65,7 @@ def parse_tlog_proof(data: bytes) -> TlogProof:
         number = lines.pop(0).removeprefix("index ") if lines else ""
         index = int(number)
         path = tuple(base64.b64decode(line, validate=True) for line in lines)
-    except (UnicodeDecodeError, binascii.Error, ValueError):
+    except UnicodeDecodeError, binascii.Error, ValueError:
         raise Malformed("tlog-proof", "a line is unreadable") from None
     proof = TlogProof(index, path, parse_note(rest), extra)
     if (

@@ -66,11 +66,11 @@ class CompactRange(msgspec.Struct, frozen=True):
         if self.size < 0 or len(self.hashes) != self.size.bit_count():
             raise ValueError("a compact range has one hash per set bit of its size")
 
-    def append(self, leaf: bytes) -> "CompactRange":
+    def append(self, leaf: bytes) -> CompactRange:
         """Return the range with one more leaf, given by its leaf hash (32 bytes)."""
         return self.extend((leaf,))
 
-    def extend(self, leaves: Iterable[bytes]) -> "CompactRange":
+    def extend(self, leaves: Iterable[bytes]) -> CompactRange:
         """Return the range with more leaves, given by their leaf hashes in order."""
         hashes = list(self.hashes)
         size = extend_range(hashes, size=self.size, leaves=leaves)
@@ -226,7 +226,7 @@ class RightEdge:
         self._levels += [[] for _ in range(LEVELS_MAX - len(self._levels))]
 
     @classmethod
-    def rebuild(cls, size: TreeSize, *, leaf: StoredLeaf, tile: StoredTile) -> "RightEdge":
+    def rebuild(cls, size: TreeSize, *, leaf: StoredLeaf, tile: StoredTile) -> RightEdge:
         """Rebuild the edge of a stored tree from at most 255 leaves and 255 tiles per level."""
         levels: list[list[bytes]] = []
         count = int(size)
@@ -416,7 +416,7 @@ class ListHead(Format, frozen=True):
     count: Natural = 0
     hashes: Annotated[tuple[Hash, ...], Meta(max_length=63)] = ()
 
-    def append(self, items: Iterable[bytes]) -> "ListHead":
+    def append(self, items: Iterable[bytes]) -> ListHead:
         """Return the head after appending `items` in order."""
         hashes = list(self.hashes)
         count = extend_range(hashes, size=self.count, leaves=map(leaf_hash, items))

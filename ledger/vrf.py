@@ -101,7 +101,7 @@ def get_proven_output(public_key: bytes, message: bytes, proof: bytes) -> bytes 
         scalar = challenge + bytes(16)
         u = _subtract(_times_base(response), _times(scalar, public_key))
         v = _subtract(_times(response, hashed), _times(scalar, point))
-    except (BadKey, SodiumError):
+    except BadKey, SodiumError:
         return None
     if _challenge(public_key, hashed, point, u, v) != challenge:
         return None

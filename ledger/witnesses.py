@@ -76,7 +76,7 @@ def parse_verifier_key(text: str) -> VerifierKey:
     identifier, _, encoded = rest.partition("+")
     try:
         raw = base64.b64decode(encoded.encode("ascii"), validate=True)
-    except (binascii.Error, UnicodeEncodeError):
+    except binascii.Error, UnicodeEncodeError:
         raise Malformed("verifier key", f"{text[:60]!r} has no base64 at its end") from None
     if not name or len(name.encode()) > NAME_BYTES_MAX or not raw:
         raise Malformed("verifier key", f"{text[:60]!r} is not name+key id+base64")

@@ -13,7 +13,7 @@ from dataclasses import MISSING, dataclass, field, fields, replace
 from datetime import tzinfo
 from operator import attrgetter
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo
 
@@ -28,8 +28,6 @@ from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
 from node.roles import READER_ROLES
 from node.system.files import ENVIRONMENT_PREFIX, read_secret, unavailable
-
-T = TypeVar("T")
 
 _PORT = re.compile(r"[0-9]{1,5}")
 
@@ -500,7 +498,7 @@ def parse_value(name: str, value: object, expected: Any) -> Any:
         raise ConfigInvalid(f"{name} = {value!r}: {problem}") from None
 
 
-def parse_table(name: str, value: object, schema: type[T]) -> T:
+def parse_table[T](name: str, value: object, schema: type[T]) -> T:
     """Convert a TOML table to a dataclass whose fields declare the settings.
 
     Args:
@@ -616,7 +614,7 @@ def _check_console(path: Path, config: Config) -> None:
     try:
         if console.time_zone:
             ZoneInfo(console.time_zone)
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         raise ConfigInvalid(
             f"{path}: console.time_zone = {console.time_zone!r} is not a time zone known to this "
             "system, such as Asia/Shanghai"

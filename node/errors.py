@@ -239,13 +239,13 @@ class LocalizedText(str):
     pattern: str
     values: dict[str, Any]
 
-    def __new__(cls, pattern: str, **values: Any) -> "LocalizedText":
+    def __new__(cls, pattern: str, **values: Any) -> LocalizedText:
         """Substitute `values` for the `%(name)s` placeholders. Without values, `%` is literal."""
         text = super().__new__(cls, pattern % values if values else pattern)
         text.pattern, text.values = pattern, values
         return text
 
-    def __deepcopy__(self, _: object) -> "LocalizedText":
+    def __deepcopy__(self, _: object) -> LocalizedText:
         return self  # immutable, like any string
 
 

@@ -17,7 +17,7 @@ GRANT_COLUMNS = ("purpose", "legal_basis", "status", "onward", "exchanges")
 """Columns of `audit.sql.tables` that become attributes of nodes and edges."""
 
 
-def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
+def build_sharing_graph(lineage: Lineage) -> nx.MultiDiGraph:
     """Build the full graph. Attributes are strings and numbers, as GraphML requires.
 
     Grant edges are keyed by grant id, so each grant is a separate edge. Its counts span all

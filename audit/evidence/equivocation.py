@@ -16,7 +16,6 @@ an honest node sign such a pair, so they cause no false accusations.
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TypeVar
 
 from audit.evidence.forks import build_consistency_path
 from audit.evidence.statements import (
@@ -34,8 +33,6 @@ from ledger.checkpoints import are_conflicting
 from ledger.signatures import is_valid_signature
 from ledger.store_keys import KeyValueReader
 from ledger.types import NodeId
-
-Signed = TypeVar("Signed", CheckpointSignature, ProposalSignature)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +138,7 @@ def find_equivocations(
     return tuple(accused)
 
 
-def _group_by_node(
+def _group_by_node[Signed: (CheckpointSignature, ProposalSignature)](
     entries: Iterable[Signed], signatories: Signatories
 ) -> dict[NodeId, list[Signed]]:
     """Group statements by node, in order, dropping duplicates and unknown nodes."""

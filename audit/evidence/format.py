@@ -183,7 +183,7 @@ class VerifiedEvidence:
     unconfirmed: tuple[AccusedNode, ...] = ()
     anchor: Anchor | None = None
 
-    def confirm(self, anchors: Sequence[Anchor]) -> "VerifiedEvidence":
+    def confirm(self, anchors: Sequence[Anchor]) -> VerifiedEvidence:
         """Return a copy that accuses only nodes that are voters at each of these anchors.
 
         A genesis excludes nobody, because nodes may have been admitted since.

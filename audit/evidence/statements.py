@@ -164,7 +164,7 @@ class Statements:
     proposals: tuple[ProposalSignature, ...] = ()
     paths: tuple[ConsistencyPath, ...] = ()
 
-    def __add__(self, other: "Statements") -> "Statements":
+    def __add__(self, other: Statements) -> Statements:
         return Statements(
             self.checkpoints + other.checkpoints,
             self.proposals + other.proposals,

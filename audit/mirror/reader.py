@@ -50,7 +50,7 @@ class Mirror:
 
     @classmethod
     @contextmanager
-    def open(cls, path: Path, progress: ProgressCallback = lambda *_: None) -> Iterator["Mirror"]:
+    def open(cls, path: Path, progress: ProgressCallback = lambda *_: None) -> Iterator[Mirror]:
         """Open a mirror, after waiting for any other command that uses it. Raises MirrorError.
 
         Args:

@@ -367,7 +367,7 @@ class _Sync:
         try:
             with LevelDbScratchStore(self._next_store) as store:
                 yield store
-        except (_Rejected, SourceUnconfirmed, leveldb.CorruptionError):
+        except _Rejected, SourceUnconfirmed, leveldb.CorruptionError:
             _remove_unused_stores(self._path)
             raise
         _remove_unused_stores(self._path)

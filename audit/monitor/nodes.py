@@ -114,7 +114,7 @@ def compare_with_mirror(observation: Observation, mirror: Mirror) -> None:
         try:
             body = _fetch(observation.node, "/v1/ledger/consistency", **sizes)
             hashes = msgspec.json.decode(body, type=_ConsistencyProof).hashes
-        except (SourceUnreadable, msgspec.MsgspecError):
+        except SourceUnreadable, msgspec.MsgspecError:
             hashes = ()
         paths = (ConsistencyPath(head.tree_size, certificate.tree_size, hashes),)
         is_forked = are_conflicting(head, certificate.checkpoint, hashes)

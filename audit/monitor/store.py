@@ -70,7 +70,7 @@ class FindingStore:
 
     @classmethod
     @contextmanager
-    def open(cls, mirror_path: Path) -> Iterator["FindingStore"]:
+    def open(cls, mirror_path: Path) -> Iterator[FindingStore]:
         """Open or create the file. Raises MirrorError if it is damaged, locked or read-only."""
         path = mirror_path / FILE_NAME
         try:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
 from itertools import islice
-from typing import Concatenate, ParamSpec
+from typing import Concatenate
 
 import msgspec
 
@@ -136,16 +136,13 @@ class _State:
     tree: StateTree
 
 
-_Arguments = ParamSpec("_Arguments")
-
-
-def _as_proof(
-    build_statement: Callable[Concatenate["Prover", _Arguments], Statement],
-) -> Callable[Concatenate["Prover", _Arguments], bytes]:
+def _as_proof[**Arguments](
+    build_statement: Callable[Concatenate[Prover, Arguments], Statement],
+) -> Callable[Concatenate[Prover, Arguments], bytes]:
     """Decorate a method that builds a statement so that it returns a verified proof file."""
 
     @wraps(build_statement)
-    def prove(prover: "Prover", /, *args: _Arguments.args, **kwargs: _Arguments.kwargs) -> bytes:
+    def prove(prover: Prover, /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> bytes:
         return prover._build_proof(lambda: build_statement(prover, *args, **kwargs))
 
     return prove

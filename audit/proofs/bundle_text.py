@@ -51,7 +51,7 @@ def _quote_query(query: str) -> str:
     """Show JSON as it is, and quote anything else, which could pass for further sentences."""
     try:
         json.loads(query)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _quote(query)
     return query
 

@@ -11,7 +11,7 @@ A later version can add members and kinds of statement. It never changes `ProofE
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Annotated, Any, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -541,12 +541,9 @@ def _find_parts(value: Any) -> Iterator[RecordPart | BlockPart | StatePart]:
             yield from _find_parts(item)
 
 
-_File = TypeVar("_File", bound=JsonObject)
-
-
-def decode_canonical_json(
-    data: bytes, file_type: type[_File], *, what: str, bytes_max: int
-) -> _File:
+def decode_canonical_json[File: JsonObject](
+    data: bytes, file_type: type[File], *, what: str, bytes_max: int
+) -> File:
     """Decode a canonical JSON file.
 
     Args:

@@ -8,7 +8,7 @@ comma-separated, as they are there.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from datetime import tzinfo
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from audit.mirror import Mirror
 from audit.monitor import MonitorFinding, list_findings
@@ -193,8 +193,6 @@ class Content:
         return sum(row.attempts for row in self.refusals if row.outcome == outcome)
 
 
-_Row = TypeVar("_Row", bound=Volume | Flow | GrantRow)
-
 _GRAVEST_FIRST = """
     SELECT * FROM result
     ORDER BY mode <> 'export', NOT emergency, mode <> 'search',
@@ -206,10 +204,12 @@ _SUM_BY_REASON = """
     FROM result GROUP BY ALL ORDER BY attempts DESC, 1, 2, 3, 4, 5, 6, 7, 8"""
 
 
-def fetch_content(mirror: Mirror, period: Mapping[str, int], zone: tzinfo) -> Content:
+def fetch_content[Row: Volume | Flow | GrantRow](
+    mirror: Mirror, period: Mapping[str, int], zone: tzinfo
+) -> Content:
     """Run the report's queries. The period has the keys `from_ms` and `to_ms`."""
 
-    def fetch(row_type: type[_Row], query_name: str, *, outer_sql: str = "") -> list[_Row]:
+    def fetch(row_type: type[Row], query_name: str, *, outer_sql: str = "") -> list[Row]:
         query = NAMED_QUERIES[query_name]
         if outer_sql:
             query = replace(query, sql=f"WITH result AS ({query.sql}) {outer_sql}")

@@ -36,7 +36,7 @@ class DirectorySource:
         """
         self.directory = directory
         try:
-            (directory / "CURRENT").stat()  # since Python 3.14, is_file() hides permission errors
+            (directory / "CURRENT").stat()  # is_file() would hide permission errors
         except FileNotFoundError:
             raise SourceUnreadable(
                 f"{directory} is not a data directory: it has no CURRENT file"
@@ -56,7 +56,7 @@ class DirectorySource:
             self.close()
             raise
 
-    def __enter__(self) -> "DirectorySource":
+    def __enter__(self) -> DirectorySource:
         return self
 
     def __exit__(self, *_: object) -> None:

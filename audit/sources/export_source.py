@@ -68,7 +68,7 @@ class ExportSource:
         self._tree_size = checkpoint.tree_size
         self._cached_bundle: tuple[int, list[bytes]] = (-1, [])
 
-    def __enter__(self) -> "ExportSource":
+    def __enter__(self) -> ExportSource:
         return self
 
     def __exit__(self, *_: object) -> None:

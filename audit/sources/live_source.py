@@ -77,7 +77,7 @@ class LiveSource:
             self.close()
             raise
 
-    def __enter__(self) -> "LiveSource":
+    def __enter__(self) -> LiveSource:
         return self
 
     def __exit__(self, *_: object) -> None:

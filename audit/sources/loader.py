@@ -94,7 +94,7 @@ def _open_directory(target: str, *, check_files: bool) -> AbstractContextManager
     path = Path(target)
     try:
         mode = path.stat().st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise SourceUnreadable(f"{target} does not exist") from None
     if not S_ISDIR(mode):
         raise SourceUnreadable(f"{target} is neither a directory nor a node's URL")
@@ -150,7 +150,7 @@ def read_checkpoint(path: Path) -> CheckpointFile:
         return CheckpointFile(
             parse_trusted_checkpoint(bytes.fromhex(path.stem), json.loads(data)), ()
         )
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise SourceUnreadable(
             f"{path} is not a signed note, a certificate or a trusted checkpoint file"
         ) from None

@@ -95,7 +95,7 @@ def read_status(path: Path) -> MirrorStatus:
         content = msgspec.json.decode(data, type=dict[str, Any])
         check_version(f"the mirror in {path}", content.get("version", 0), VERSION, MirrorError)
         status = msgspec.convert(content["status"], MirrorStatus)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if (path / "ledger-1").is_dir():
             raise MirrorError(
                 f"there is no mirror in {path} yet: its first sync has not finished",
@@ -106,7 +106,7 @@ def read_status(path: Path) -> MirrorStatus:
             f"there is no mirror in {path}",
             "Create one with `concordat audit sync SOURCE --genesis FILE`, or specify --mirror.",
         ) from None
-    except (ValueError, KeyError, TypeError, msgspec.MsgspecError):
+    except ValueError, KeyError, TypeError, msgspec.MsgspecError:
         raise MirrorDamaged(path, f"{STATUS_FILE} is malformed") from None
     if status.to_json() != data:
         raise MirrorDamaged(path, f"{STATUS_FILE} does not match its checksum")

@@ -40,7 +40,7 @@ class LevelDbScratchStore:
             self._remove_if_temporary()
             raise
 
-    def __enter__(self) -> "LevelDbScratchStore":
+    def __enter__(self) -> LevelDbScratchStore:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -109,7 +109,7 @@ class Database:
         for statement in (*CREATE_STATEMENTS, _CREATE_FIELD_COUNTS):
             self._db.execute(statement)
 
-    def __enter__(self) -> "Database":
+    def __enter__(self) -> Database:
         return self
 
     def __exit__(self, *_: object) -> None:

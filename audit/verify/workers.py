@@ -119,7 +119,7 @@ class LocalWorkerPool:
         self._inline_remaining = INLINE_SEGMENTS
         self._previous_gc_threshold = gc.get_threshold()
 
-    def __enter__(self) -> "LocalWorkerPool":
+    def __enter__(self) -> LocalWorkerPool:
         gc.set_threshold(GC_THRESHOLD, *self._previous_gc_threshold[1:])
         return self
 
@@ -222,7 +222,7 @@ class DaskCluster:
         except OSError:
             pass  # a worker has just died, and the others can do its work
 
-    def __enter__(self) -> "DaskCluster":
+    def __enter__(self) -> DaskCluster:
         return self
 
     def __exit__(self, *_: object) -> None:

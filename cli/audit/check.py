@@ -193,7 +193,7 @@ def _check_with_own_anchors(
 
     try:
         verified = check_with(None)
-    except (InvalidProof, UnconfirmedProof):
+    except InvalidProof, UnconfirmedProof:
         if (confirmed := check_with_mirror()) is None:
             raise
         return confirmed

@@ -208,7 +208,7 @@ def _is_confirmed(
     try:  # the voters may have changed since
         prover = Prover(genesis, with_derived_keys(genesis, ledger))
         TrustRoot(genesis, prover.voters(), trusted=[anchor]).confirm(prover.certificate.checkpoint)
-    except (LedgerError, SourceUnreadable, Unprovable):
+    except LedgerError, SourceUnreadable, Unprovable:
         return False
     return True
 

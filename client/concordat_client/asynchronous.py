@@ -14,7 +14,7 @@ from datetime import date
 from functools import partial
 from pathlib import Path
 from time import monotonic
-from typing import Any, Literal, Self, TypeVar, cast
+from typing import Any, Literal, Self, cast
 from urllib.parse import quote
 
 import httpx2
@@ -57,8 +57,6 @@ from .proofs import VerifiedProof, check_proof
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint, verify_grant_request
 from .retries import RETRY_PERIOD_S, Backoff, is_retryable
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
-
-Result = TypeVar("Result")
 
 ANCHOR_AGE_MAX_S = 600
 """Seconds after which the client fetches a new trust anchor from its node."""
@@ -448,7 +446,7 @@ class AsyncClient:
             )
         return self._trust
 
-    async def _verify(self, check: Callable[[TrustRoot, list[Anchor]], Result]) -> Result:
+    async def _verify[Result](self, check: Callable[[TrustRoot, list[Anchor]], Result]) -> Result:
         """Run a verification against the node's voter chain and the anchors known before it.
 
         The chain is fetched again if it is old, lacks a voter change or lacks a consistency proof.
@@ -471,7 +469,7 @@ class AsyncClient:
             self._trust, self._anchor_expiry_s = trust, time.monotonic() + ANCHOR_AGE_MAX_S
         return result
 
-    async def _retry_on_lag(self, request: Callable[[], Awaitable[Result]]) -> Result:
+    async def _retry_on_lag[Result](self, request: Callable[[], Awaitable[Result]]) -> Result:
         """Run a request, and retry while it fails with an error that replication lag can cause."""
         for _ in range(LAG_RETRIES_MAX):
             try:
@@ -862,9 +860,7 @@ class AsyncClient:
                 else:
                     self._inherited_streams.append(stream)
 
-    async def _stream_events(
-        self, after: str | int, kind: str | None
-    ) -> AsyncGenerator[Event, None]:
+    async def _stream_events(self, after: str | int, kind: str | None) -> AsyncGenerator[Event]:
         parameters = {} if kind is None else {"kind": kind}
         headers: dict[str, str] = {}
         if isinstance(after, int):
@@ -1087,7 +1083,7 @@ def _parse_problem_details(response: httpx2.Response) -> Problem:
         content = response.json()
         kind = str(content["type"]).rpartition(":")[2]
         detail, remedy = str(content["detail"]), str(content["remedy"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         content, kind, remedy = {}, "no-node", "Check the URL."
         detail = f"the response with status {status} is not from a Concordat node"
         if code := response.headers.get("Concordat-Error"):  # after HEAD, or a SOAP fault

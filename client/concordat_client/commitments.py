@@ -60,7 +60,7 @@ def verify_file_commitment(result: ExportResult, receipt: dict[str, Any]) -> Non
 def _opens_response(receipt: dict[str, Any], opening: str, media_type: str, root: bytes) -> bool:
     try:
         blinding = bytes.fromhex(opening)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidProof("the node sent no valid opening of the response commitment") from None
     first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     content = msgpack.packb([media_type, root])
@@ -98,7 +98,7 @@ def verify_request_commitment(
     content = msgpack.packb([result.fields, canonical_query.encode("utf-8", "surrogatepass")])
     try:
         blinding = bytes.fromhex(result.request_blinding)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidProof("the node sent no valid opening of the request commitment") from None
     first_ledger_id = bytes.fromhex(receipt["first_ledger_id"])
     has_other_fields = bool(fields) and list(fields or ()) != result.fields

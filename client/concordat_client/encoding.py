@@ -18,7 +18,7 @@ import unicodedata
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgpack
 
@@ -26,7 +26,6 @@ from .errors import ConcordatError, InvalidProof, NewerVersion
 
 Validator: TypeAlias = Callable[[Any], Any]
 
-Result = TypeVar("Result")
 
 File: TypeAlias = str | Path | bytes
 """A file's path, or its content as bytes."""
@@ -254,7 +253,7 @@ def members(**validators: Validator) -> Validator:
     return check
 
 
-def _validate_parts(
+def _validate_parts[Result](
     parts: Iterable[tuple[Validator, Any]], build: Callable[[list[Any]], Result], unknown: str = ""
 ) -> Result:
     """Validate all parts of a value, even after an unknown one, because another may be invalid.
@@ -295,7 +294,7 @@ def unpack(data: bytes, validator: Validator, *, bytes_max: int = NATURAL_END) -
     try:
         value = msgpack.unpackb(data)
         encoded = msgpack.packb(value)
-    except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException):
+    except ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException:
         raise InvalidProof("the data is not valid MessagePack") from None
     if encoded != data:
         raise InvalidProof("the data is not canonical MessagePack")
@@ -312,7 +311,7 @@ def split_array(data: bytes) -> list[bytes]:
             start = unpacker.tell()
             unpacker.skip()
             items.append(data[start : unpacker.tell()])
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         raise InvalidProof("the data is not a MessagePack array") from None
     if msgpack.Packer().pack_array_header(len(items)) + b"".join(items) != data:
         raise InvalidProof("an array is not canonically encoded")
@@ -335,7 +334,7 @@ def from_base64(value: Any) -> bytes:
     """Decode base64. The alphabet and padding must be valid, but need not be canonical."""
     try:
         return base64.b64decode(value.encode("ascii"), validate=True)
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         raise InvalidProof("a value is not base64") from None
 
 
@@ -359,7 +358,7 @@ def parse_json(data: bytes, *, bytes_max: int) -> Any:
         raise InvalidProof(f"{len(data)} bytes exceed the limit of {bytes_max}")
     try:
         value = json.loads(data.decode("utf-8"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise InvalidProof("the file is not JSON") from None
     name = (value.get("format") or value.get("concordat")) if isinstance(value, dict) else None
     match = re.fullmatch("([a-z/-]+)/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None

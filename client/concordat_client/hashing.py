@@ -45,7 +45,7 @@ def is_valid_signature(key: bytes, message: bytes, signature: bytes) -> bool:
             return False
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -373,7 +373,7 @@ def _parse_founder_signature(value: Any) -> dict[str, Any]:
             "key": formats.HASH(bytes.fromhex(value["key"])),
             "signature": formats.SIGNATURE(from_base64(value["signature"])),
         }
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise InvalidProof("a founder's signature is malformed") from None
 
 

@@ -35,7 +35,7 @@ class Totals:
         """The number of requests, whatever their outcome."""
         return self.served + self.denied + self.failed
 
-    def plus(self, other: "Totals") -> "Totals":
+    def plus(self, other: Totals) -> Totals:
         """Return the combined totals."""
         return Totals(*map(sum, zip(astuple(self), astuple(other), strict=True)))
 

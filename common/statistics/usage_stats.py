@@ -97,7 +97,7 @@ class Usage:
         """Return the counters in field order."""
         return tuple(getattr(self, name) for name in COUNTER_NAMES)
 
-    def plus(self, other: "Usage") -> "Usage":
+    def plus(self, other: Usage) -> Usage:
         """Return the combined counters."""
         total = Usage(*map(sum, zip(self.values(), other.values(), strict=True)))
         total.people_max = max(self.people_max, other.people_max)

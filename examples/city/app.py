@@ -453,7 +453,7 @@ async def read_facts_for_review(request: Request, application: dict[str, Any]) -
     """Read the applicant's data, or return no facts if a consent or a grant has ended."""
     try:
         return await read_current_facts(request, application)
-    except (ConsentRequired, NoGrant):
+    except ConsentRequired, NoGrant:
         return []
 
 
@@ -574,7 +574,7 @@ async def render_journey(request: Request, journey: dict[str, Any], status: int 
     try:
         async with asyncio.timeout(2 * RETRY_PERIOD_S):
             visible_fields = await journeys.get_visible_fields(state.journey_grants, DEPARTMENT)
-    except (ConcordatError, TimeoutError):  # she needs her results most when the node is down
+    except ConcordatError, TimeoutError:  # she needs her results most when the node is down
         visible_fields = {}
     results = state.store.find("bookings", journey=journey["journey"])
     return render(

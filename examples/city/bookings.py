@@ -66,7 +66,7 @@ class Bookings:
                 result = await self._reserve_room(journey)
             else:
                 result = await self._request_booking(operator, number)
-        except (ConcordatError, httpx2.HTTPError):
+        except ConcordatError, httpx2.HTTPError:
             return  # it stays unconfirmed
         # A confirmation overrides the result of a concurrent attempt, but never a cancellation.
         previous = ["unconfirmed"]
@@ -137,7 +137,7 @@ class Bookings:
                 url = f"{self._operators_url}/{operator}/cancellations"
                 response = await self._http.post(url, json={"journey": number})
             response.raise_for_status()
-        except (ConcordatError, NoGrant, httpx2.HTTPError):
+        except ConcordatError, NoGrant, httpx2.HTTPError:
             return  # the page says that it may still be booked, and whom to ask
         self._store.update_booking(number, operator, "cancelled", if_statuses=["cancelling"])
 

@@ -75,7 +75,7 @@ def issue_token(
     """Exchange an authorization code for an ID token, after verifying the PKCE challenge."""
     try:
         code_claims = jwt.decode(code, _CODE_KEY, algorithms=["HS256"]).claims
-    except (JoseError, ValueError):
+    except JoseError, ValueError:
         raise HTTPException(400) from None
     challenge = (
         base64.urlsafe_b64encode(sha256(code_verifier.encode()).digest()).rstrip(b"=").decode()

@@ -25,7 +25,7 @@ class Rule:
         """Apply the rule. Returns None if a grant withholds a fact or it has an unexpected type."""
         try:
             result = self.predicate(facts)
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return None
         return result if isinstance(result, bool) else None
 

@@ -174,7 +174,7 @@ class Department:
         for line in log.splitlines():
             try:
                 entry = dict(json.loads(line))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 if not line.startswith("ready "):
                     plain_lines.append(line)
                 continue

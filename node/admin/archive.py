@@ -67,7 +67,7 @@ def sum_sizes(paths: Iterable[Path]) -> int:
 
 def iter_members(
     file: AuthenticatedFile, is_expected: Callable[[str], bool]
-) -> Generator[tuple[tarfile.TarInfo, IO[bytes]], None, None]:
+) -> Generator[tuple[tarfile.TarInfo, IO[bytes]]]:
     """Yield the header and content of each member.
 
     Raises:

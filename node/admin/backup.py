@@ -375,7 +375,7 @@ def _parse_backup(file: AuthenticatedFile) -> Backup:
         secret = bytes.fromhex(contents["secret.key"].decode("ascii"))
         if manifest.config not in files or "/" in manifest.config or len(secret) != 32:
             raise ValueError
-    except (KeyError, ValueError, UnboundLocalError):
+    except KeyError, ValueError, UnboundLocalError:
         raise BackupDamaged(_NOT_A_BACKUP) from None
     return Backup(
         department=manifest.department,
@@ -402,11 +402,11 @@ def _parse_manifest(content: bytes) -> _Manifest:
         version = msgspec.json.decode(content, type=Versioned).version
         check_version("the backup", version, VERSION, UnsupportedVersion)
         return msgspec.json.decode(content, type=_Manifest)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         raise BackupDamaged(_NOT_A_BACKUP) from None
 
 
-def _iter_members(file: AuthenticatedFile) -> Generator[tuple[str, IO[bytes]], None, None]:
+def _iter_members(file: AuthenticatedFile) -> Generator[tuple[str, IO[bytes]]]:
     """Yield the name and content of each archive member."""
     files_bytes = 0
     with closing(iter_members(file, _is_expected_member)) as members:

@@ -47,7 +47,7 @@ class BackupKey:
     mac_key: bytes = field(repr=False)
 
     @classmethod
-    def derive(cls, recovery: RecoveryKey) -> "BackupKey":
+    def derive(cls, recovery: RecoveryKey) -> BackupKey:
         """Derive the backup key from a recovery key."""
         mac_key = hmac.digest(str(recovery.identity).encode(), b"concordat/backup/v1", sha256)
         return cls(recovery.identity.to_public(), mac_key)
@@ -88,7 +88,7 @@ def load_backup_key(config: Config) -> BackupKey:
                 "`age-keygen`."
             ),
         ) from None
-    except (ValueError, RecipientError):
+    except ValueError, RecipientError:
         raise IdentityInvalid(f"{path} is not a backup key", remedy=_SET_KEY_REMEDY) from None
     except OSError as error:
         raise unavailable(error, path) from None

@@ -409,7 +409,7 @@ def _read_manifest(file: AuthenticatedFile, department: str, ledger_id: bytes | 
             version = msgspec.json.decode(data, type=Versioned).version
             check_version("the ledger copy", version, VERSION, UnsupportedVersion)
             manifest = msgspec.json.decode(data, type=_Manifest)
-        except (StopIteration, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except StopIteration, msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise BackupDamaged("it decrypts, but is not a ledger copy") from None
     if manifest.department != department:
         raise BackupInvalid(f"it belongs to {manifest.department}, not to {department}")

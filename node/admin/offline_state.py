@@ -1,7 +1,6 @@
 """Reads ledger state directly from a store's files, even while the running node holds its lock."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import SourceUnreadable
@@ -12,8 +11,6 @@ from node.errors import Unavailable
 
 ATTEMPTS_MAX = 5
 """Maximum attempts to read the store while the running node modifies its files."""
-
-T = TypeVar("T")
 
 
 class _StoredState:
@@ -27,7 +24,7 @@ class _StoredState:
         return self._source.get(store_keys.state_key(key))
 
 
-def read_stored_state(config: Config, read: Callable[[View], T]) -> T | None:
+def read_stored_state[T](config: Config, read: Callable[[View], T]) -> T | None:
     """Call `read` on the stored state and return its result, or None if there is no ledger yet.
 
     Raises:

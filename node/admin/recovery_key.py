@@ -30,12 +30,12 @@ class RecoveryKey:
         return f"RecoveryKey({self.recipient})"
 
     @classmethod
-    def generate(cls) -> "RecoveryKey":
+    def generate(cls) -> RecoveryKey:
         """Generate a random recovery key."""
         return cls(x25519.Identity.generate())
 
     @classmethod
-    def parse(cls, text: str) -> "RecoveryKey":
+    def parse(cls, text: str) -> RecoveryKey:
         """Parse a key as typed from paper or written by `age-keygen`. Raises ConfigInvalid.
 
         Whitespace, letter case and lines that start with "#" are ignored.
@@ -43,7 +43,7 @@ class RecoveryKey:
         lines = [line for line in text.splitlines() if not line.startswith("#")]
         try:
             return cls(x25519.Identity.from_str("".join("".join(lines).split()).upper()))
-        except (IdentityError, UnicodeError):
+        except IdentityError, UnicodeError:
             raise ConfigInvalid(
                 "this is not a recovery key: its checksum does not match",
                 remedy=(

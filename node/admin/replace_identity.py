@@ -384,7 +384,7 @@ def _check_replaceable(keys: Path, data: Path, *, force: bool) -> None:
         if data.exists():
             with closing(LedgerStore(data)) as store:
                 check_store(stored_watermark, store)
-    except (StoreCorrupt, StoreBehind):
+    except StoreCorrupt, StoreBehind:
         return
     except StoreMissing:
         if not may_replace:

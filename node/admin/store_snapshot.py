@@ -69,7 +69,7 @@ def take_snapshot(store: Path, copy: Path, verify: Callable[[Path], None]) -> No
             _copy_files(store, copy)
             truncate_torn_writes(copy)  # a write may have been in progress
             verify(copy)
-        except (FileNotFoundError, StoreCorrupt):
+        except FileNotFoundError, StoreCorrupt:
             if not remaining:
                 raise
         else:

@@ -48,7 +48,7 @@ def sign_assertion(
             header={"kid": key_id} if key_id else {},
             expires_in=ASSERTION_LIFETIME_S,
         )
-    except (JoseError, ValueError):
+    except JoseError, ValueError:
         raise ValueError(
             f"the key in oauth_private_key_file does not fit the algorithm {algorithm}; correct "
             "oauth_signing_algorithm, or use another key"

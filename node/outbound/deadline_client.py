@@ -232,7 +232,7 @@ class _Pool(httpx2.HTTPTransport):
             self._cleanup.schedule()
         try:
             return super().handle_request(request)
-        except (httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError):
+        except httpx2.RemoteProtocolError, httpx2.ReadError, httpx2.WriteError:
             if not self._sends_once:
                 # A failure to reconnect must not hide that the first request may have arrived.
                 with suppress(*CONNECTION_ERRORS):

@@ -272,7 +272,7 @@ class UpstreamClient:
                             continue
                     yield response
                     return
-        except (httpx2.LocalProtocolError, UnicodeEncodeError):  # they quote the header
+        except httpx2.LocalProtocolError, UnicodeEncodeError:  # they quote the header
             failure = UpstreamUnavailable("a header or credential has invalid characters")
         except UpstreamUnavailable as error:
             failure = error
@@ -513,6 +513,6 @@ def get_retry_after_s(response: httpx2.Response) -> int:
             delay_s = float(value)
         else:
             delay_s = parsedate_to_datetime(value).timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 1
     return math.ceil(min(max(1, delay_s), RETRY_AFTER_S_MAX))

@@ -42,7 +42,7 @@ def create_genesis_handler(node: Node) -> RpcHandler:
 
     data = node.genesis.to_json()
 
-    async def serve(sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def serve(sender: bytes, body: bytes) -> AsyncGenerator[bytes]:
         del sender, body
         for start in range(0, len(data), _CHUNK_BYTES):
             yield data[start : start + _CHUNK_BYTES]
@@ -83,7 +83,7 @@ def _is_successor_saved(node: Node) -> bool:
     """Return True if the genesis file of a successor to this ledger has been saved."""
     try:
         genesis = parse_genesis_file(node.config.path(SUCCESSOR_FILE).read_bytes())
-    except (OSError, LedgerError):
+    except OSError, LedgerError:
         return False
     return node.ledger_id in genesis.ledger_ids[:-1]
 

@@ -1,17 +1,14 @@
 """Protects a future from the cancellation of those who wait for it."""
 
 import asyncio
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def shield(future: asyncio.Future[Result]) -> asyncio.Future[Result]:
+def shield[Result](future: asyncio.Future[Result]) -> asyncio.Future[Result]:
     """Return a future with the same outcome, which can be cancelled without cancelling `future`.
 
-    Since Python 3.14, `asyncio.shield` logs an error if `future` fails after a waiter has been
+    `asyncio.shield` logs an error if `future` fails after a waiter has been
     cancelled, even if another waiter handles the exception. That would turn every expected failure,
-    such as a slow DNS lookup, into a traceback. This function behaves alike on all versions.
+    such as a slow DNS lookup, into a traceback.
     """
     if future.done():
         return future

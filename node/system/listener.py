@@ -114,7 +114,7 @@ class ConnectionSlot:
         is_behind: True while received bytes are waiting for the read scheduler.
     """
 
-    def __init__(self, table: "ConnectionTable", connection: socket.socket, source: str) -> None:
+    def __init__(self, table: ConnectionTable, connection: socket.socket, source: str) -> None:
         self._table = table
         self._connection = connection
         self.source = source
@@ -279,7 +279,7 @@ class Listener:
         for _ in range(max(ACCEPT_BATCH_MIN, self._connections_max() // ACCEPT_BATCH_DIVISOR)):
             try:
                 connection, address = self._socket.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:  # out of file descriptors or memory
                 self.connections.evict_idle()

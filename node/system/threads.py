@@ -16,13 +16,12 @@ from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
 from threading import Event, Lock, RLock, Thread, Timer
-from typing import Any, TypeVar
+from typing import Any
 
 from anyio import CancelScope
 
 from node.system.futures import shield
 
-Result = TypeVar("Result")
 _Job = tuple[Future[Any], Callable[[], Any]]
 
 REQUEST_POOL = ThreadPoolExecutor(2, thread_name_prefix="request")
@@ -66,7 +65,7 @@ class DaemonThreadPool(Executor):
         # The latest is reused first, so that the threads that a peak has left behind can end.
         self._idle: list[SimpleQueue[_Job]] = []
 
-    def submit(
+    def submit[Result](
         self, function: Callable[..., Result], /, *arguments: Any, **keywords: Any
     ) -> Future[Result]:
         """Start a function. Its future cannot be cancelled."""
@@ -129,7 +128,7 @@ class DelayedCall:
         self._function()
 
 
-async def in_thread(
+async def in_thread[Result](
     function: Callable[..., Result],
     *arguments: Any,
     executor: Executor | None = None,
@@ -167,7 +166,7 @@ async def in_thread(
         raise
 
 
-async def run_in_daemon_thread(function: Callable[..., Result], *arguments: Any) -> Result:
+async def run_in_daemon_thread[Result](function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function that may never return, in a new thread that cannot delay the process's exit.
 
     On cancellation the function runs on, and its result is discarded.
@@ -175,7 +174,7 @@ async def run_in_daemon_thread(function: Callable[..., Result], *arguments: Any)
     return await asyncio.wrap_future(start_daemon_thread(function, *arguments))
 
 
-def start_daemon_thread(function: Callable[..., Result], *arguments: Any) -> Future[Result]:
+def start_daemon_thread[Result](function: Callable[..., Result], *arguments: Any) -> Future[Result]:
     """Like `run_in_daemon_thread`, for a caller that is not on the event loop."""
     future: Future[Result] = Future()
     future.set_running_or_notify_cancel()

@@ -3,15 +3,12 @@
 import time
 from collections.abc import Callable
 from threading import Lock
-from typing import Generic, TypeVar
 
 IDLE_RATIO = 3
 """Ratio of the time for which a result is reused to the time that it took to compute."""
 
-Result = TypeVar("Result")
 
-
-class ThrottledCache(Generic[Result]):
+class ThrottledCache[Result]:
     """Caches a slow result, and limits the share of time spent recomputing it.
 
     After each computation, the result is reused for `IDLE_RATIO` times as long as it took.

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer, TracerProvider
@@ -21,22 +21,21 @@ TRACEPARENT_PATTERN = r"\A(00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})?\Z"
 
 Attributes = Mapping[str, str | int]
 Kind = Literal["INTERNAL", "CLIENT", "SERVER"]
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 NO_SPAN: AbstractContextManager[None] = nullcontext()
 
-_provider: "TracerProvider | None" = None
-_tracer: "Tracer | None" = None
+_provider: TracerProvider | None = None
+_tracer: Tracer | None = None
 
 
-def enable(provider: "TracerProvider | None") -> None:
+def enable(provider: TracerProvider | None) -> None:
     """Create all further spans of this process with `provider`. None turns tracing off."""
     global _provider, _tracer
     _provider = provider
     _tracer = None if provider is None else provider.get_tracer("concordat")
 
 
-def get_provider() -> "TracerProvider | None":
+def get_provider() -> TracerProvider | None:
     """Return the tracer provider, or None if tracing is off."""
     return _provider
 
@@ -80,7 +79,7 @@ def entry_span(
     return NO_SPAN if _tracer is None else _record(name, kind, traceparent)
 
 
-def traced(name: str) -> Callable[[Function], Function]:
+def traced[Function: Callable[..., Any]](name: str) -> Callable[[Function], Function]:
     """Decorate a function or a coroutine function, so that each call is a `span`."""
 
     def decorate(function: Function) -> Function:

@@ -129,7 +129,7 @@ class TrustedTimeFile:
         """Return the saved time, or None if the file is missing, unreadable or damaged."""
         try:
             time_ms = int(self.path.read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return time_ms if 0 <= time_ms <= LATEST_MS else None
 

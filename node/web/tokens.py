@@ -98,7 +98,7 @@ class Token:
         """Return whether the token expires within `CREDENTIAL_WARNING_MS`, or has expired."""
         return self.expires_at_ms <= now_ms + CREDENTIAL_WARNING_MS
 
-    def is_same_as(self, other: "Token") -> bool:
+    def is_same_as(self, other: Token) -> bool:
         """Compare, ignoring what a rotation changes: it must not interrupt running requests."""
         return self == replace(
             other, expires_at_ms=self.expires_at_ms, is_replaced=self.is_replaced

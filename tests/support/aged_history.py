@@ -250,7 +250,7 @@ class History:
 
 
 @contextmanager
-def open_history(directory: Path, history: History) -> Iterator["HistoryWriter"]:
+def open_history(directory: Path, history: History) -> Iterator[HistoryWriter]:
     """Open the stores of nodes that have never run, to write or continue their history."""
     folders = {name: directory / name for name in DEPARTMENTS}
     with ExitStack() as stack:

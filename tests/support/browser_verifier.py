@@ -17,7 +17,7 @@ def is_same(one: Any, other: Any) -> bool:
     if isinstance(other, dict):
         other = list(other.values())
     if isinstance(one, list | tuple) and isinstance(other, list):
-        return len(one) == len(other) and all(map(is_same, one, other))
+        return len(one) == len(other) and all(map(is_same, one, other, strict=True))
     return bool(one == other)
 
 
@@ -39,7 +39,7 @@ def verify_with_client(proof: bytes, genesis: bytes, voters: bytes | None) -> Ve
     """Return the facts that the client reports for a proof, or None if it rejects it."""
     try:
         return check_proof(proof, TrustRoot(genesis, voters))
-    except (InvalidProof, NewerVersion):
+    except InvalidProof, NewerVersion:
         return None
 
 

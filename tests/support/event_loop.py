@@ -3,14 +3,12 @@
 import asyncio
 import gc
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 
-Result = TypeVar("Result")
 
-
-def run(main: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine on uvloop, and fail if any task's exception went unhandled.
 
     asyncio's default loop (CPython 3.11) can leak a connection that was mid-handshake when its node

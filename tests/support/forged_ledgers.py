@@ -40,7 +40,7 @@ def cosign(
     return Cosignature(signer.public_key, timestamp_s, signer.sign(message))
 
 
-def make_successor_genesis(branch: "Branch", certificate: Certificate) -> GenesisFile:
+def make_successor_genesis(branch: Branch, certificate: Certificate) -> GenesisFile:
     """Build the signed genesis of a successor ledger that starts after the branch's last block."""
     consortium = branch.consortium
     file = build_successor_genesis(
@@ -86,7 +86,7 @@ class Branch:
 
     # Building the ledger.
 
-    def copy(self) -> "Branch":
+    def copy(self) -> Branch:
         """Return an independent copy, to fork the ledger."""
         other = object.__new__(Branch)
         other.consortium, other.genesis = self.consortium, self.genesis

@@ -1,7 +1,7 @@
 """A grant request that sets every term, and a variant of it for each field."""
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, inspect
 from msgspec.structs import replace
@@ -12,8 +12,6 @@ from contracts.grants import DISCLOSURE_FIELDS, GrantRequest
 from contracts.limits import Hours, Limits, Rate
 from contracts.row_filters import RowCondition
 from support.identifiers import resident
-
-T = TypeVar("T")
 
 OFFER = DatasetOffer("residents", "personal", "conditional", True)
 DESCRIPTION = Description(
@@ -51,7 +49,7 @@ def list_field_paths(struct: type[Struct]) -> list[str]:
     return list(dict.fromkeys(walk(inspect.type_info(struct), ())))
 
 
-def replace_path(value: T, path: str, new: object) -> T:
+def replace_path[T](value: T, path: str, new: object) -> T:
     """Return a copy with one field replaced. A path through a tuple leads to its first item."""
     current: Any = value
     name, _, rest = path.partition(".")

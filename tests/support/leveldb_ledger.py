@@ -92,7 +92,7 @@ class LedgerBuilder:
             self.replica.tick()
             self._run_effects()
 
-    def catch_up(self, other: "LedgerBuilder") -> None:
+    def catch_up(self, other: LedgerBuilder) -> None:
         """Fetch another node's certified blocks by block sync, as a node without a leader does."""
         self.tick(60)
         while (request := self.replica.fallback_blocks_request()) is not None:

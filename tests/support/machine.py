@@ -9,7 +9,6 @@ clean and several can run at once. The checkout is at `/src`, and those files ar
 both read-only. No mount is visible on the host, and all processes end with the test process.
 """
 
-import ctypes
 import os
 import shlex
 import subprocess
@@ -17,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import IO
 
 import pytest
 
@@ -103,11 +101,11 @@ class Machine:
             Path("/proc/thread-self/ns/net").open("rb") as previous,
             Path(f"/proc/{self._process_id}/ns/net").open("rb") as inside,
         ):
-            _enter_namespace(inside)
+            os.setns(inside)
             try:
                 yield
             finally:
-                _enter_namespace(previous)
+                os.setns(previous)
 
     def wait(self) -> None:
         """Wait for the commands from `start`."""
@@ -183,9 +181,3 @@ def _remove_cgroup(cgroup: Path) -> None:
 def _in_cgroups(cgroups: list[Path], command: Sequence[str | Path]) -> list[str]:
     joins = [f"echo $$ > {shlex.quote(str(cgroup / 'cgroup.procs'))}" for cgroup in cgroups]
     return ["sh", "-ec", "\n".join([*joins, 'exec "$@"']), "sh", *map(str, command)]
-
-
-def _enter_namespace(namespace: IO[bytes]) -> None:
-    # `os.setns` needs Python 3.12.
-    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
-        raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")

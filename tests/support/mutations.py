@@ -106,7 +106,7 @@ def _other_strings(text: str) -> list[str]:
                 base64.b64encode(data).decode()
                 for data in _flip_bits(base64.b64decode(text, validate=True))
             ]
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             pass
     # Changing a digit keeps timestamps and numbers in strings well-formed.
     other_digit = re.sub(r"\d(?=\D*$)", lambda digit: str(int(digit[0]) ^ 1), text)

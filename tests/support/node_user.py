@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import chdir, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 import click
 from click.testing import CliRunner
@@ -16,15 +16,13 @@ from support.requirements import needs_world_readable_checkout
 
 NODE_USER = 65534
 
-Value = TypeVar("Value")
-
 
 class CommandResult(NamedTuple):
     exit_code: int
     output: str
 
 
-def call_in_child(function: Callable[[], Value]) -> Value:
+def call_in_child[Value](function: Callable[[], Value]) -> Value:
     """Call a function in a fork of this process, which it may turn into another user for good."""
     context = multiprocessing.get_context("fork")
     receiver, sender = context.Pipe(duplex=False)

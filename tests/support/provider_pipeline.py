@@ -159,7 +159,7 @@ class Pipeline:
         self._vault.close()
 
     @contextmanager
-    def session(self, source: Source, *, rows_max: int = 100, **terms: Any) -> Iterator["Session"]:
+    def session(self, source: Source, *, rows_max: int = 100, **terms: Any) -> Iterator[Session]:
         """Serve a source under a grant with these terms in a new period, then close it."""
         request = msgspec.structs.replace(
             self._grant.request, **{"fields": tuple(sorted(FIELDS))} | terms

@@ -359,7 +359,7 @@ class Node:
         assert not isinstance(index, ProposalRefused), index
         return index
 
-    def load(self, other: "Node", index: int) -> bool:
+    def load(self, other: Node, index: int) -> bool:
         """Install another node's state at `index` as a snapshot.
 
         Returns False if the core declines.

@@ -210,7 +210,7 @@ def _parse_row(fields: Sequence[SourceField], row: Sequence[Any], parsers: _Pars
 
 
 def _read_csv(content: bytes) -> list[Sequence[Any]]:
-    """Parse RFC 4180. Python 3.11's `csv` module cannot tell null from an empty string."""
+    """Parse RFC 4180. Unlike the `csv` module, require a line feed after each row."""
     text, offset = content.decode(), 0
     rows: list[Sequence[Any]] = []
     row: list[str | None] = []

@@ -99,7 +99,7 @@ def backup(
         print_ledger_copy(refresh_copy(config, copy_directory, backup=file, max_age_ms=max_age_ms))
 
 
-def _print_backup(file: Path, contents: "Backup") -> None:
+def _print_backup(file: Path, contents: Backup) -> None:
     report(backup=file, department=contents.department, created_ms=contents.created_ms)
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
     report(f"files:       {', '.join(contents.files)}", files=list(contents.files))
@@ -228,7 +228,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
         _print_losses(contents)
 
 
-def _print_losses(contents: "Backup") -> None:
+def _print_losses(contents: Backup) -> None:
     """Print what a vault from this backup lacks. Only the ledger can tell how much that is."""
     report(department=contents.department, created_ms=contents.created_ms)
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")

@@ -162,7 +162,7 @@ def _show_recovery_key(recovery: RecoveryKey) -> None:
 
 
 def _run_ceremony(
-    config: Config, enrolment: EnrolmentFile, coordinator: "Coordinator | str"
+    config: Config, enrolment: EnrolmentFile, coordinator: Coordinator | str
 ) -> dict[str, str | None]:
     """Obtain the signed genesis, and return the results of `Founder.test_connections`, if any."""
     from anyio.from_thread import start_blocking_portal
@@ -187,7 +187,7 @@ def _run_ceremony(
                 connections = founder.test_connections(genesis)
                 founder.finish(founder.sign(genesis))
                 return connections
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         raise CeremonyFailed("the ceremony was interrupted") from None
 
 

@@ -53,7 +53,7 @@ def print_revocation_steps(file: EnrolmentFile) -> None:
     click.echo(f"             Keep {new.key.hex()[:16]}, which is the new one")
 
 
-def print_ledger_copy(outcome: "CopyOutcome") -> None:
+def print_ledger_copy(outcome: CopyOutcome) -> None:
     """Print what a command did with the ledger copy."""
     report(
         f"ledger copy: {escape_for_terminal(outcome.text)}",

@@ -74,7 +74,7 @@ async def check_running_node(config: Config, *, probe_all: bool = True) -> list[
     try:
         identity = load_identity(config.path(config.node.keys))
         genesis = load_genesis(config.path(config.node.genesis))
-    except (NodeError, LedgerError, OSError):
+    except NodeError, LedgerError, OSError:
         text = "it cannot be queried without its keys and the genesis"
         return [HealthCheck("node", "failed", text, "Fix the `keys` check first.")]
     probe = PeerProbe(identity, genesis)

@@ -11,7 +11,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -64,8 +64,6 @@ class Response(msgspec.Struct, frozen=True):
 
 Handler: TypeAlias = Callable[[Request, str], Response]
 """Takes a request and its source address. If it raises `LedgerError`, no response is sent."""
-
-_Message = TypeVar("_Message", Request, Response)
 
 
 @asynccontextmanager
@@ -144,7 +142,7 @@ async def _connect(
             _, connection = await Dialer(address).connect(
                 Resolver(), timeout_s=CONNECTION_TIMEOUT_S
             )
-        except (UnicodeError, ConfigInvalid):
+        except UnicodeError, ConfigInvalid:
             raise socket.gaierror(socket.EAI_NONAME, "the address is invalid") from None
         reader, writer = await asyncio.open_connection(
             sock=connection, ssl=context, server_hostname="", limit=RESPONSE_BYTES_MAX
@@ -155,8 +153,10 @@ async def _connect(
             writer.transport.abort()
 
 
-async def _read(reader: asyncio.StreamReader, message_type: type[_Message]) -> _Message:
+async def _read[Message: (Request, Response)](
+    reader: asyncio.StreamReader, message_type: type[Message]
+) -> Message:
     try:
         return msgspec.json.decode(await reader.readline(), type=message_type)
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except ValueError, msgspec.MsgspecError, RecursionError:
         raise ConnectionError("the message is missing, too long or malformed") from None

@@ -164,7 +164,7 @@ class AuditLog:
         try:
             digests: dict[str, str] = json.loads(self._path.read_bytes())
             return dict(digests)
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return {}
 
 

@@ -50,7 +50,7 @@ class DrainStatus(msgspec.Struct, frozen=True):
 
 async def handle_maintenance_request(
     department: DepartmentContext, sender: bytes, body: bytes
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Handle the `MAINTENANCE_METHOD` RPC, but only if it was made with the node's own key."""
     node = department.node
     if sender != node.identity.node_id:

@@ -19,7 +19,7 @@ from node.web.tls_certificate import HttpCertificate
 GC_THRESHOLD = 20_000
 """Threshold of the youngest garbage collector generation (allocations minus deallocations).
 
-With Python 3.11's default, the collector would pause the event loop 28 times as often.
+With Python's default of 2,000, the collector would pause the event loop ten times as often.
 """
 
 

@@ -125,7 +125,7 @@ class TokenReplicator:
                 *(call_node(node, x, name, ENDINGS_METHOD, body) for x in siblings)
             )
 
-    async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes]:
         """Handle the `ENDINGS_METHOD` RPC."""
         if sender not in list_siblings(self._node, self._department.name):
             raise RpcError("not-the-provider", "only nodes of the same department end its tokens")

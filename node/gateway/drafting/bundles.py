@@ -57,7 +57,7 @@ class Bundle:
             return str(source.copy_with(query=None))
         try:
             url = source.join(declared or "/")
-        except (httpx2.InvalidURL, ValueError):
+        except httpx2.InvalidURL, ValueError:
             return None
         if url.netloc != source.netloc:
             return None

@@ -170,7 +170,7 @@ def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
         return {}
     try:
         rows = read_sample(source, [SourceField(name, "text") for name in names])
-    except (QueryRefused, SourceDataError):
+    except QueryRefused, SourceDataError:
         if len(names) == 1:
             return {}
         middle = len(names) // 2

@@ -182,7 +182,7 @@ def _suggest_names(table: Sequence[Record], *, has_titles: bool) -> list[str]:
     """Return generated column names if the first record is evidently a row, or else none."""
     first, *rows = table
     columns = [_get_column(rows, index) for index in range(len(first.cells))]
-    is_value = list(map(_resembles, first.cells, columns))
+    is_value = list(map(_resembles, first.cells, columns, strict=True))
     generated = [f"column_{index + 1}" for index in range(len(columns))]
     is_repeated = any(row.cells == first.cells for row in rows)
     is_evident = "9" in _shape(first.cells[0]) or first.cells[0] in columns[0]  # unlike `ISO`

@@ -8,7 +8,6 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, islice
-from typing import Generic, TypeVar
 
 from node.gateway.drafting.identifiers import LOCATORS_MAX, IdentifierMatcher
 from node.gateway.drafting.interfaces import StepBudget
@@ -25,11 +24,9 @@ PATH_LENGTH_MAX = 230
 Path = tuple[str | None, ...]
 """The names of nested members. None stands for all items of an array or a map."""
 
-_Type = TypeVar("_Type", bound=Hashable)
-
 
 @dataclass(frozen=True, slots=True)
-class Member(Generic[_Type]):
+class Member[Type: Hashable]:
     """A named part of a type.
 
     Attributes:
@@ -39,10 +36,10 @@ class Member(Generic[_Type]):
 
     name: str
     path: Path
-    content: _Type | None
+    content: Type | None
 
 
-class PathSearch(Generic[_Type]):
+class PathSearch[Type: Hashable]:
     """Searches the types of one file. A type that contains itself is entered twice.
 
     Args:
@@ -51,7 +48,7 @@ class PathSearch(Generic[_Type]):
 
     def __init__(
         self,
-        list_members: Callable[[_Type], Iterable[Member[_Type]]],
+        list_members: Callable[[Type], Iterable[Member[Type]]],
         matcher: IdentifierMatcher,
         budget: StepBudget,
         warnings: list[str],
@@ -60,9 +57,9 @@ class PathSearch(Generic[_Type]):
         self._matcher = matcher
         self._budget = budget
         self._warnings = warnings
-        self._results: dict[tuple[_Type, str, int], list[tuple[Path, tuple[_Type, ...]]]] = {}
+        self._results: dict[tuple[Type, str, int], list[tuple[Path, tuple[Type, ...]]]] = {}
 
-    def find(self, root: _Type, name: str = "") -> list[Path]:
+    def find(self, root: Type, name: str = "") -> list[Path]:
         """Return the paths from a type to the identifiers. Raises InvalidDescription.
 
         Args:
@@ -78,8 +75,8 @@ class PathSearch(Generic[_Type]):
         return paths
 
     def _find_at(
-        self, container: _Type, name: str, depth: int
-    ) -> list[tuple[Path, tuple[_Type, ...]]]:
+        self, container: Type, name: str, depth: int
+    ) -> list[tuple[Path, tuple[Type, ...]]]:
         """Return the paths through exactly `depth` members, each with the types that it enters."""
         key = (container, name if depth == 1 else "", depth)
         if key not in self._results:
@@ -90,8 +87,8 @@ class PathSearch(Generic[_Type]):
         return self._results[key]
 
     def _iter_at(
-        self, container: _Type, name: str, depth: int
-    ) -> Iterator[tuple[Path, tuple[_Type, ...]]]:
+        self, container: Type, name: str, depth: int
+    ) -> Iterator[tuple[Path, tuple[Type, ...]]]:
         for member in self._get_members(container):
             if member.content is None:
                 if depth == 1 and self._matcher.matches(member.name, name):

@@ -108,7 +108,7 @@ class FolderReader(FileReader):
                 )
             if not path.is_file():
                 raise UnusableReference(f"there is no such file; save it as {path}")
-        except (OSError, ValueError, RuntimeError):  # RuntimeError: a loop of symbolic links
+        except OSError, ValueError, RuntimeError:  # RuntimeError: a loop of symbolic links
             raise UnusableReference("it is not a usable path; correct the reference") from None
         return str(path)
 
@@ -145,7 +145,7 @@ class OriginReader(FileReader):
         """Resolve a URL reference (RFC 3986 §5)."""
         try:
             url = httpx2.URL(self._redirects.get(base, base)).join(reference)
-        except (httpx2.InvalidURL, ValueError):
+        except httpx2.InvalidURL, ValueError:
             raise UnusableReference("it is not a valid URL; correct the reference") from None
         root = httpx2.URL(self.root)
         if (url.scheme, url.host, url.port) != (root.scheme, root.host, root.port):

@@ -194,7 +194,7 @@ def check_expressions(operation: Operation) -> None:
                 find_values({}, text)
             elif location == "xml":
                 _check_xpath(text)
-        except (InvalidJson, InvalidXml):
+        except InvalidJson, InvalidXml:
             kind = (
                 "JSONPath (RFC 9535)" if location == "json" else "XPath to nodes, without prefixes"
             )

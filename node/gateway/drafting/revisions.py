@@ -6,13 +6,11 @@ Nothing that is published is lost, so declarations and corrections survive a new
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from contracts.services import Discriminator, Operation, Parameter
 
-_Item = TypeVar("_Item")
 _VARIABLE = re.compile(r"\{([^{}]+)\}")
 
 
@@ -82,5 +80,5 @@ def _rename_variables(operation: Operation, path: str) -> Operation:
     return replace(operation, path=path, request_subjects=locators)
 
 
-def _unite(first: Iterable[_Item], second: Iterable[_Item]) -> tuple[_Item, ...]:
+def _unite[Item](first: Iterable[Item], second: Iterable[Item]) -> tuple[Item, ...]:
     return tuple(dict.fromkeys((*first, *second)))

@@ -152,7 +152,7 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
             return frozenset()
     try:
         where = dict(json.loads(entry.query)["where"])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return frozenset()
     fields = [field for field in source_fields(dataset) if field.is_subject and field.name in where]
     naming = json.dumps({"where": {field.name: where[field.name] for field in fields}}).encode()

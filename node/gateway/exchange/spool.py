@@ -121,7 +121,7 @@ class Spool:
         self._partition_quota: FairQuota[Owner] = FairQuota(bytes_max)
         self._evictable: dict[SpooledResult, None] = {}
 
-    def begin(self, *, owner: Owner) -> "SpooledResult":
+    def begin(self, *, owner: Owner) -> SpooledResult:
         """Create an empty result whose bytes count against the quota of `owner`."""
         return SpooledResult(self, self._directory, owner=owner)
 
@@ -146,12 +146,12 @@ class Spool:
                 del self._evictable[oldest]
             oldest.discard()
 
-    def mark_evictable(self, result: "SpooledResult") -> None:
+    def mark_evictable(self, result: SpooledResult) -> None:
         """Allow a result to be evicted when space is needed."""
         with self._lock:
             self._evictable[result] = None
 
-    def unmark_evictable(self, result: "SpooledResult") -> None:
+    def unmark_evictable(self, result: SpooledResult) -> None:
         """Remove a discarded result from the eviction queue."""
         with self._lock:
             self._evictable.pop(result, None)
@@ -226,7 +226,7 @@ class SpooledResult:
         self.sizes: list[int] = []
         self.size_bytes = 0
 
-    def begin_another(self) -> "SpooledResult":
+    def begin_another(self) -> SpooledResult:
         """Create an empty result with the same owner."""
         return self._spool.begin(owner=self._owner)
 
@@ -387,6 +387,6 @@ def _nonce(number: int) -> bytes:
     return number.to_bytes(12, "big")
 
 
-def _close(file: "tempfile.SpooledTemporaryFile[bytes]") -> None:
+def _close(file: tempfile.SpooledTemporaryFile[bytes]) -> None:
     with contextlib.suppress(OSError):  # on a full disk, flushing the rest fails again
         file.close()

@@ -126,7 +126,7 @@ def _select(document: Any, query: jsonpath.JSONPath) -> list[jsonpath.JSONPathMa
         raise InvalidJson("the JSON is neither an object nor an array")
     try:
         return list(query.finditer(document))
-    except (jsonpath.JSONPathError, RecursionError):
+    except jsonpath.JSONPathError, RecursionError:
         raise InvalidJson("the JSON is nested too deeply") from None
 
 

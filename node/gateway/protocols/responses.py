@@ -86,5 +86,5 @@ def _find_in_xml(data: bytes, content_type: str, expressions: list[str]) -> list
             data, content_type = root.body, f"{content_type};{root.headers.get('content-type', '')}"
         document = XmlDocument(data, content_type)
         return [value for each in expressions for value in document.find_values(each)]
-    except (InvalidMultipart, InvalidXml):
+    except InvalidMultipart, InvalidXml:
         return []

@@ -50,7 +50,7 @@ class BaseUrls(NamedTuple):
     base_path: str = ""
 
 
-def build_rewriter(base_url: str, services: Sequence[tuple[Dataset, str]]) -> "UrlRewriter":
+def build_rewriter(base_url: str, services: Sequence[tuple[Dataset, str]]) -> UrlRewriter:
     """Return the rewriter for a call.
 
     Args:

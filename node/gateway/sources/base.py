@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from functools import partial
 from itertools import chain
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from common.identifiers import BLANKS, NumberFormat
 from contracts.access_modes import naming_conditions
@@ -42,7 +42,6 @@ from node.gateway.sources.subject_fields import (
 from node.outbound.failures import FailureCause, UpstreamUnavailable
 
 Row = tuple[Value, ...]
-Result = TypeVar("Result")
 
 
 LOCAL_CONCURRENCY, DATABASE_CONCURRENCY, HTTP_CONCURRENCY = 4, 16, 64
@@ -415,7 +414,7 @@ class Source(ABC):
         rows_max: int,
         bytes_max: int,
         timeout_s: float,
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """Yield the values of `fields` for the rows that match the query.
 
         The stored order must not reach a consumer; see `ordering`. The caller must close the
@@ -471,7 +470,7 @@ class Source(ABC):
 
     def stream_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """Like `stream`, without limits and from one consistent state of the table.
 
         Every source that provides exports in this way implements `Query.sorted_rows_max` here.
@@ -643,7 +642,9 @@ class SourceRegistry:
         for source in self._by_dataset.values():
             source.scan_store = store
 
-    async def run_in_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def run_in_thread[Result](
+        self, function: Callable[..., Result], *arguments: object
+    ) -> Result:
         """Run a function that describes or validates a source in the dedicated thread pool.
 
         On cancellation it runs on, so that a source that hangs cannot delay the node's shutdown.
@@ -664,7 +665,7 @@ class SourceRegistry:
         """Yield each dataset with its source."""
         return iter(sorted(self._by_dataset.items()))
 
-    def replace_all(self, others: "SourceRegistry") -> "SourceRegistry":
+    def replace_all(self, others: SourceRegistry) -> SourceRegistry:
         """Switch to the sources of `others`, and return the previous ones without closing them."""
         previous = SourceRegistry(self._by_dataset)
         others.remember_scans(self._scan_store)
@@ -807,7 +808,9 @@ def convert_and_filter(
                 if query.limit or query.sorted_rows_max:
                     break
                 continue
-            converted = list(map(partial(_convert_or_none, notations), columns, values))
+            converted = list(
+                map(partial(_convert_or_none, notations), columns, values, strict=False)
+            )
         if not all(matches(converted[index]) for index, matches in matchers):
             continue
         yielded += 1

@@ -69,7 +69,7 @@ class FileDigest:
                 self._version = version
                 ended_s = time.monotonic()
                 self._pause_until_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
-        except (OSError, UnicodeError, sqlite3.Error):
+        except OSError, UnicodeError, sqlite3.Error:
             self.value, self._version, changed_ms = UNREADABLE, None, 0
         self.reading = Reading(self.value, changed_ms, now_ms)
 

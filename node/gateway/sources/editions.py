@@ -16,12 +16,10 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from node.gateway.sources.file_tables import FileHandle, InvalidFile
 from node.system.threads import start_daemon_thread
-
-Content = TypeVar("Content")
 
 SETTLE_S = 30.0
 """Longer than the pauses of a program that writes a file while it reads a database."""
@@ -61,7 +59,7 @@ def read_version(file: Path | int) -> FileVersion:
 
 
 @dataclass(frozen=True)
-class _Edition(Generic[Content]):
+class _Edition[Content]:
     """A version with its content, or else the arguments of its `InvalidFile`.
 
     Attributes:
@@ -79,7 +77,7 @@ class _Edition(Generic[Content]):
         return self.content
 
 
-class EditionLoader(Generic[Content]):
+class EditionLoader[Content]:
     """Holds the latest edition of one file. Thread-safe.
 
     Args:

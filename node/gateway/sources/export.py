@@ -172,7 +172,7 @@ def write_export(
         if time.monotonic() > deadline_s:
             raise SourceUnavailable(f"{source.name}: the export timed out", cause="timeout")
 
-    def stream(subset: Sequence[SourceField]) -> Generator[Row, None, None]:
+    def stream(subset: Sequence[SourceField]) -> Generator[Row]:
         return source.stream_snapshot(fields=subset, query=query, timeout_s=timeout_s)
 
     def run(runner: CopyRunner, plan: _Plan) -> int:
@@ -424,7 +424,7 @@ def _plan_bulk(
 
 @contextmanager
 def _open_stream(
-    stream: Callable[[Sequence[SourceField]], Generator[Row, None, None]],
+    stream: Callable[[Sequence[SourceField]], Generator[Row]],
     fields: Sequence[SourceField],
     file_format: FileFormat,
     path: str,

@@ -209,7 +209,7 @@ class FileSource(Source):
         rows_max: int,
         bytes_max: int,
         timeout_s: float,
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """Yield the matching rows, in file order unless the query has them sorted."""
         with self._open(timeout_s) as file:
             required = required_fields(fields, query)
@@ -573,7 +573,7 @@ class FileSource(Source):
             raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
         except InvalidFile as error:
             raise self._translate_invalid_file(error) from None
-        except (duckdb.Error, UnicodeError):  # their messages may quote the file
+        except duckdb.Error, UnicodeError:  # their messages may quote the file
             if file is not None:
                 self._check_unchanged(file)
             raise self._translate_invalid_file(self._describe_damage()) from None
@@ -611,9 +611,9 @@ class FileSource(Source):
             file = _OpenFile(
                 replace(table, kind=self._kind), database, _read_write_state(table.handle)
             )
-        except (duckdb.IOException, duckdb.InterruptException):
+        except duckdb.IOException, duckdb.InterruptException:
             raise
-        except (duckdb.Error, UnicodeError):
+        except duckdb.Error, UnicodeError:
             raise self._describe_damage() from None
         with suppress(duckdb.Error, SourceUnavailable):  # The first request reports it.
             self._examine(file, tuple(self._published))

@@ -139,7 +139,7 @@ class HttpSource(Source):
         rows_max: int,
         bytes_max: int,
         timeout_s: float,
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """See `Source.stream`. A lookup of persons sends the same requests whatever its limit."""
         deadline_s = time.monotonic() + timeout_s
         pages = self._read_pages(query, bytes_max + ROW_OVERHEAD_BYTES * (rows_max + 1), deadline_s)
@@ -153,7 +153,7 @@ class HttpSource(Source):
 
     def stream_snapshot(
         self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """See `Source.stream_snapshot`. Only a single response is a consistent state."""
         deadline_s = time.monotonic() + timeout_s
         if len(self._reader.plan(self._remove_unreliable_filters(query))) > 1:

@@ -69,7 +69,7 @@ class Request:
     url: httpx2.URL
     body: dict[str, Any] | None = None
 
-    def with_parameters(self, parameters: Parameters) -> "Request":
+    def with_parameters(self, parameters: Parameters) -> Request:
         """Set parameters: as members of the body if there is one, or else in the query string."""
         if self.body is not None:
             return Request(self.url, self.body | dict(parameters))

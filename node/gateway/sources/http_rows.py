@@ -35,7 +35,7 @@ class JsonRow(NamedTuple):
     """The object of one row, and the object whose list it is in, if `rows` has wildcards."""
 
     members: JsonObject
-    parent: "JsonRow | None" = None
+    parent: JsonRow | None = None
 
     def get(self, column: str) -> object:
         """Return the value at a path such as `names.0.given` or `../number`. Raises KeyError."""
@@ -90,7 +90,7 @@ class RowSelector:
                     rows += [JsonRow(each, parent) for each in self._list_objects(found)]
         if self._member is not None:
             members = self._list_objects([self._member.select_in(row.members) for row in rows])
-            rows = list(map(JsonRow, members, rows))
+            rows = list(map(JsonRow, members, rows, strict=True))
         return rows
 
     def _list_objects(self, found: object) -> list[JsonObject]:

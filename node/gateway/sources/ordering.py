@@ -52,7 +52,7 @@ def _rank(field: SourceField, value: Value) -> tuple[Any, ...]:
 
 def rank_row(fields: Sequence[SourceField], row: Row) -> _Key:
     """Return the sort key of canonical values. Dates and times sort correctly as strings."""
-    return list(map(_rank, fields, row))
+    return list(map(_rank, fields, row, strict=False))
 
 
 def select_first(
@@ -97,7 +97,7 @@ def select_first(
             continue
         if not (is_needed := is_relevant(row)) and not is_full:
             continue
-        key = list(map(rank_cell, fields, row))
+        key = list(map(rank_cell, fields, row, strict=False))
         if is_needed and key < ceiling:
             row_size = measure_row(rank[-1] for rank in key)
             insort(first, (key, row_size, row), key=itemgetter(0))
@@ -118,7 +118,7 @@ def select_first(
 
 
 def read_in_order(
-    stream: Callable[[Query, float], Generator[Row, None, None]],
+    stream: Callable[[Query, float], Generator[Row]],
     sort: Callable[[Iterable[Row]], Iterator[Row]],
     query: Query,
     *,

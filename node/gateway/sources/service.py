@@ -229,7 +229,7 @@ class ServiceSource(Source):
         """Raise SourceDataError, because a service takes no queries."""
         raise self._not_a_table()
 
-    def stream(self, **_: Any) -> Generator[Row, None, None]:
+    def stream(self, **_: Any) -> Generator[Row]:
         """Raise SourceDataError, because a service has no rows."""
         raise self._not_a_table()
 

@@ -134,7 +134,7 @@ def _read(content: bytes, is_wanted: Callable[[int, str], bool]) -> dict[str, Sh
     """Parse a workbook, translate its errors, and register the sheets that were read."""
     try:
         sheets = _parse_workbook(content, is_wanted)
-    except (InvalidFile, ImportError):
+    except InvalidFile, ImportError:
         raise
     except Exception:  # noqa: BLE001 - damaged files raise almost any type, and it may quote a cell
         raise InvalidFile(

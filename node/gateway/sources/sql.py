@@ -25,7 +25,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, takewhile
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 import sqlalchemy
@@ -95,7 +95,6 @@ KEY_LOOKUP_S = 0.5
 
 _CANCELLED: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 
-_Item = TypeVar("_Item")
 
 _Subjects = tuple[SubjectColumn, ...] | None
 """The columns of which a table needs one filled, or None if it may be empty."""
@@ -207,7 +206,7 @@ class SqlSource(Source):
         rows_max: int,
         bytes_max: int,
         timeout_s: float,
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """Yield the matching rows, in the database's order unless the query has them sorted."""
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
@@ -284,11 +283,11 @@ class SqlSource(Source):
         subjects = self._list_subjects(table, (*query.published, *required))
         names = tuple(by_field.values())
 
-        def run(timeout_s: float, subjects: _Subjects) -> closing[Generator[bytes, None, None]]:
+        def run(timeout_s: float, subjects: _Subjects) -> closing[Generator[bytes]]:
             select = self._bind(table, names, predicates, None, timeout_s, subjects, order="export")
             return closing(self._copy(select))
 
-        def read_chunks() -> Generator[bytes, None, None]:
+        def read_chunks() -> Generator[bytes]:
             to_row = partial(_parse_first_row, width=len(names))
             with self._run_unless_empty(run, table, names, subjects, timeout_s, to_row) as chunks:
                 yield from chunks
@@ -559,15 +558,15 @@ class SqlSource(Source):
             )
             return None if advisor.uses_index(select) else advisor.describe_remedy(column)
 
-    def _run_unless_empty(
+    def _run_unless_empty[Item](
         self,
-        run: Callable[[float, _Subjects], AbstractContextManager[Iterable[_Item]]],
+        run: Callable[[float, _Subjects], AbstractContextManager[Iterable[Item]]],
         table: Table,
         names: tuple[str, ...],
         subjects: _Subjects,
         timeout_s: float,
         to_row: Callable[[Any], Sequence[object]] = tuple,
-    ) -> AbstractContextManager[Iterable[_Item]]:
+    ) -> AbstractContextManager[Iterable[Item]]:
         """Provide the result of one statement that also shows that the table is not empty.
 
         The test may compute a whole view, and locks all partitions. There, the statement is first
@@ -583,7 +582,7 @@ class SqlSource(Source):
         if subjects and not selected:
             return run(timeout_s, subjects)
 
-        def has_identifier(item: _Item) -> bool:
+        def has_identifier(item: Item) -> bool:
             row = to_row(item)
             return not subjects or any(each.is_identifier(row[index]) for each, index in selected)
 
@@ -621,7 +620,7 @@ class SqlSource(Source):
         with self._translate_errors(), self._driver.execute(bound) as rows:
             yield rows
 
-    def _copy(self, select: Select) -> Generator[bytes, None, None]:
+    def _copy(self, select: Select) -> Generator[bytes]:
         with self._translate_errors():
             yield from self._driver.copy(select)
 
@@ -742,12 +741,12 @@ class SqlSource(Source):
 
 
 @contextmanager
-def _try_without_test(
-    run: Callable[[float, _Subjects], AbstractContextManager[Iterable[_Item]]],
-    has_identifier: Callable[[_Item], bool],
+def _try_without_test[Item](
+    run: Callable[[float, _Subjects], AbstractContextManager[Iterable[Item]]],
+    has_identifier: Callable[[Item], bool],
     subjects: _Subjects,
     timeout_s: float,
-) -> Iterator[Iterable[_Item]]:
+) -> Iterator[Iterable[Item]]:
     """Provide a result that starts with an identifier, or else read it again with the test."""
     deadline_s = time.monotonic() + timeout_s
     with run(timeout_s, None) as result:

@@ -19,7 +19,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import sqlalchemy
@@ -61,8 +61,6 @@ MYSQL_DIGITS_MAX = 65
 
 CAST_CHARACTERS_MAX = 255
 """Length of the type that strings are cast to when they are sent to another database."""
-
-_Select = TypeVar("_Select", bound=sqlalchemy.GenerativeSelect)
 
 
 class Predicate(NamedTuple):
@@ -385,7 +383,9 @@ def build_constant_test(dialect: str, column: Any, kind: ColumnKind, predicate: 
     return _where_clause(dialect, column, kind, predicate.operator, operands)
 
 
-def limit_rows(dialect: str, select: _Select, *, keeps_order: bool = False) -> _Select:
+def limit_rows[Select: sqlalchemy.GenerativeSelect](
+    dialect: str, select: Select, *, keeps_order: bool = False
+) -> Select:
     """Limit a statement to the number of rows in the parameter `row_limit`.
 
     Args:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from contracts.coverage import is_searched
 from contracts.grants import Grant
@@ -37,8 +37,6 @@ from node.system.threads import in_thread
 
 UPDATE_TIMEOUT_S = 15.0
 """How long a search waits for the vault's table to catch up, for example after a restore."""
-
-Result = TypeVar("Result")
 
 
 class FoundAccess(NamedTuple):
@@ -147,7 +145,7 @@ class AccessHistory:
         )
         return encode(log)
 
-    async def _run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+    async def _run[Result](self, function: Callable[..., Result], *arguments: Any) -> Result:
         async with self._thread_lock:
             return await in_thread(function, *arguments)
 

@@ -459,7 +459,7 @@ class _SingleAccessLogSource(Source):
 
     def stream(
         self, *, fields: Sequence[SourceField], query: Query, **limits: Any
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         """Yield the parts of the access log."""
         del query, limits
         response = self._service.build_response(

@@ -245,7 +245,7 @@ def _parse_unverified(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
     try:
         signed = jws.extract_compact(token.encode())
         header, claims = signed.headers(), json.loads(signed.payload)
-    except (JoseError, LookupError, RecursionError, TypeError, ValueError):
+    except JoseError, LookupError, RecursionError, TypeError, ValueError:
         raise _refusal("not an ID token") from None
     if not isinstance(header, dict) or not isinstance(claims, dict):
         raise _refusal("not an ID token")
@@ -261,7 +261,7 @@ def _is_signed_by(token: str, header: Mapping[str, Any], key: PublicKey) -> bool
     registry = jws.JWSRegistry(algorithms=[algorithm], strict_check_header=False)
     try:
         jws.deserialize_compact(token, key, registry=registry)
-    except (JoseError, TypeError, ValueError):
+    except JoseError, TypeError, ValueError:
         return False
     return True
 

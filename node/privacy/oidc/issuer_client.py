@@ -112,7 +112,7 @@ async def request_json(
     status = f"{url} returned status {response.status_code}"
     try:
         document = msgspec.json.decode(body, type=dict[str, Any])
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         raise IssuerUnavailable(f"{status} without a JSON object") from None
     if not response.is_success:
         reason = document.get("error_description") or document.get("error") or "no reason given"

@@ -204,6 +204,6 @@ def _import_signing_key(jwk: Any) -> PublicKey | None:
         if jwk["kty"] == "RSA" and len(jwk["n"]) not in _RSA_MODULUS_LENGTHS:
             return None
         key: Any = import_key(jwk)
-    except (AttributeError, JoseError, LookupError, TypeError, ValueError):
+    except AttributeError, JoseError, LookupError, TypeError, ValueError:
         return None
     return key if isinstance(key, PublicKey) else None

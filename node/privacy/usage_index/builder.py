@@ -16,7 +16,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import cache, partial
 from threading import Event
-from typing import Any, TypeVar
+from typing import Any
 
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
@@ -92,8 +92,6 @@ LOOP_LAG_S_MAX = 0.005
 
 The thread thus gets a third of a core on an idle node, and about a tenth on a saturated one.
 """
-
-Result = TypeVar("Result")
 
 
 class SharedTags(Format, frozen=True):
@@ -172,7 +170,7 @@ class IndexBuilder:
         finally:
             self._waiting_requests -= 1
 
-    async def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+    async def run[Result](self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in the indexing thread, as one time slice."""
         self._loop = asyncio.get_running_loop()
 

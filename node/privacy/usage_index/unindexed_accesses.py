@@ -265,7 +265,7 @@ class AccessTableUpdater:
             has_ended = period.end_ms <= self._settled_ms()
             try:
                 await self._add_receipts(partition, period, local_only=False)
-            except (Malformed, PeerUnavailable, RpcError):
+            except Malformed, PeerUnavailable, RpcError:
                 with suppress(Malformed):
                     await self._add_receipts(partition, period, local_only=True)
                 return False

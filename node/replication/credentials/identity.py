@@ -240,7 +240,7 @@ def _load_token_signer(path: Path) -> Pkcs11Signer | None:
     """Return the key that a file refers to, or None if the file is not a readable reference."""
     try:
         text = read_text_file(path).decode()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not text.startswith(SCHEME):
         return None
@@ -487,7 +487,7 @@ def read_disabled_marker(directory: Path) -> DisabledMarker | None:
         return DisabledMarker(str(content["status"]), str(content["detail"]))
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return DisabledMarker("rolled-back", f"{path} exists but cannot be read")
 
 

@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 from ledger.signatures import PUBLIC_KEY_BYTES, is_valid_signature
@@ -53,8 +53,6 @@ _PIN_REMEDY = (
     "because the token would lock."
 )
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Pkcs11Uri:
@@ -73,7 +71,7 @@ class Pkcs11Uri:
     label: str = ""
 
     @classmethod
-    def parse(cls, text: str) -> "Pkcs11Uri":
+    def parse(cls, text: str) -> Pkcs11Uri:
         """Parse a URI. Raises `ConfigInvalid`, without repeating a PIN that it may contain."""
 
         def invalid(problem: str) -> ConfigInvalid:
@@ -170,7 +168,7 @@ class _Module:
         # An executor would join its thread at exit, and so hang together with the token.
         threading.Thread(target=self._serve, name="pkcs11", daemon=True).start()
 
-    def call(self, uri: Pkcs11Uri, job: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
+    def call[T](self, uri: Pkcs11Uri, job: Callable[[], T], timeout_s: float = TIMEOUT_S) -> T:
         """Run `job` on the module's thread and return its result. Raises `SigningUnavailable`."""
         deadline_s = time.monotonic() + timeout_s
         is_stuck = self._overdue is not None and not self._overdue.done()
@@ -229,7 +227,7 @@ class _Module:
             )
         try:
             self._sessions[uri.token] = token.open(rw=True, user_pin=pin)
-        except (pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange):
+        except pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange:
             self._rejected_pins[uri.token] = pin
             raise SigningUnavailable(
                 f"the PIN of the token {uri.token} is wrong", remedy=_PIN_REMEDY
@@ -309,7 +307,7 @@ class Pkcs11Signer:
         self._module = _get_module(uri.module_path)
 
     @classmethod
-    def generate(cls, token: Pkcs11Uri, *, kind: str) -> "Pkcs11Signer":
+    def generate(cls, token: Pkcs11Uri, *, kind: str) -> Pkcs11Signer:
         """Generate a sensitive, non-extractable key in a token. Raises `SigningUnavailable`."""
         key_id, module = secrets.token_bytes(8), _get_module(token.module_path)
         uri = replace(token, label=f"concordat-{kind}-{key_id.hex()}")

@@ -355,7 +355,7 @@ _TYPES = {int(kind): kind for kind in FrameType}
 def close(writer: asyncio.StreamWriter) -> None:
     """Close a connection after flushing its write buffer, unless it is already closing.
 
-    In CPython 3.11, a TLS transport that is closed twice loses its socket and cannot be aborted.
+    A TLS transport that is closed twice loses its socket and cannot be aborted.
     """
     if not writer.is_closing():
         writer.close()

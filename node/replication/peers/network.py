@@ -282,7 +282,7 @@ class PeerNetwork:
         traceparent: str = "",
         dedicated: bool = False,
         idle_timeout_s: float | None = None,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Call an RPC method on a peer and yield the chunks of the response.
 
         Args:
@@ -329,7 +329,7 @@ class PeerNetwork:
 
     async def _call_locally(
         self, method: str, body: bytes, *, timeout_s: float
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Call one of this node's own RPC handlers, without a connection."""
         handler = self._handlers.get(method)
         if handler is None:

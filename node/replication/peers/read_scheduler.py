@@ -120,7 +120,7 @@ class ReadScheduler:
         reader.is_consuming = transport.is_reading
         return cast("asyncio.Transport", transport)
 
-    def add(self, reader: "_Reader", size_bytes: int) -> None:
+    def add(self, reader: _Reader, size_bytes: int) -> None:
         """Deliver the chunk that a connection has just read, or queue it."""
         is_authenticated = reader.slot is None or reader.slot.served
         is_small = size_bytes < SMALL_CHUNK_BYTES
@@ -140,7 +140,7 @@ class ReadScheduler:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._process_queue)
 
-    def remove(self, reader: "_Reader") -> None:
+    def remove(self, reader: _Reader) -> None:
         """Remove a closed connection, so that queued chunks never outnumber the slots."""
         for chunk_class, sources in list(self.waiting.items()):
             readers = sources.get(reader.source, {})
@@ -162,7 +162,7 @@ class ReadScheduler:
             self._charge(started_s)
         self._is_scheduled = False
 
-    def _dequeue(self) -> "_Reader":
+    def _dequeue(self) -> _Reader:
         """Dequeue the next connection, and move its class and its source to the back."""
         chunk_class = next(iter(self.waiting))
         sources = self.waiting.pop(chunk_class)

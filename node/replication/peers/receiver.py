@@ -38,7 +38,7 @@ It is short because the delay may have had another cause, and the peer may be th
 class DirectReader(asyncio.StreamReader):
     """A stream reader that can divert its data to a `FrameReceiver`, whose errors `read` raises."""
 
-    _receiver: "FrameReceiver | None" = None
+    _receiver: FrameReceiver | None = None
     _read_transport: asyncio.ReadTransport | None = None
     _is_paused = False
 
@@ -47,7 +47,7 @@ class DirectReader(asyncio.StreamReader):
         super().set_transport(transport)
         self._read_transport = cast("asyncio.ReadTransport", transport)
 
-    def set_receiver(self, receiver: "FrameReceiver | None") -> None:
+    def set_receiver(self, receiver: FrameReceiver | None) -> None:
         """Divert all further data to `receiver`, or with None, buffer it for `read` again.
 
         Data that is already buffered must be read before more can arrive.

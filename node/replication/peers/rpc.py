@@ -130,7 +130,7 @@ class CallTimeout(PeerUnavailable):
     """The peer is alive, but the next chunk of its response did not arrive in time."""
 
 
-async def read_response(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> bytes:
+async def read_response(chunks: AsyncGenerator[bytes], bytes_max: int) -> bytes:
     """Concatenate the chunks of a response.
 
     Raises:
@@ -145,7 +145,7 @@ async def read_response(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> 
     return bytes(response)
 
 
-async def first_chunk(chunks: AsyncGenerator[bytes, None]) -> bytes | None:
+async def first_chunk(chunks: AsyncGenerator[bytes]) -> bytes | None:
     """Return the first chunk of a response, or None if it is empty, and close the call."""
     async with contextlib.aclosing(chunks):
         async for chunk in chunks:
@@ -286,7 +286,7 @@ class RpcClient:
         timeout_s: float,
         traceparent: str = "",
         idle_timeout_s: float | None = None,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Call a method and yield the chunks of the response. See `PeerNetwork.call`."""
         if self.closed:
             raise self._connection_error()

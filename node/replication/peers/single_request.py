@@ -97,11 +97,11 @@ async def call_address(
 
 
 async def _extend_on_progress(
-    chunks: AsyncGenerator[bytes, None],
+    chunks: AsyncGenerator[bytes],
     deadline: asyncio.Timeout,
     timeout_s: float,
     bytes_per_s_min: float,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     clock = asyncio.get_running_loop().time
     async with aclosing(chunks):
         async for chunk in chunks:

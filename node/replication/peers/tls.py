@@ -85,7 +85,7 @@ def get_peer_key(connection: ssl.SSLObject) -> bytes:
         return b""
     try:
         public_key = x509.load_der_x509_certificate(certificate).public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return b""
     if not isinstance(public_key, Ed25519PublicKey):
         return b""

@@ -516,7 +516,7 @@ class BlockSync:
                 byzantine_voters=self._chain.byzantine_voters,
             )
             self._check_signatures(certificate)
-        except (Malformed, CertificateRefused):
+        except Malformed, CertificateRefused:
             return None
         if are_conflicting(local_checkpoint, certificate.checkpoint, message.path_before):
             return CertificateConflict(certificate, local_checkpoint, message.path_before)

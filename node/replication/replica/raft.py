@@ -1,7 +1,6 @@
 """The replica's side of Raft: log storage, signing and validation of entries, and proposing."""
 
 from collections import deque
-from typing import TypeVar
 
 import msgspec
 
@@ -42,7 +41,6 @@ Records may be further ahead of ledger time than this (`record-skew-ms`). Otherw
 slow clock would make correctly dated records appear to be from the future.
 """
 
-Value = TypeVar("Value")
 
 _ENCODER = msgspec.msgpack.Encoder()
 _LOGGED = msgspec.msgpack.Decoder(HashedEntry)
@@ -147,7 +145,7 @@ def read_hard_state(value: bytes | None) -> HardState:
     return HardState() if value is None else _decode(_HARD_STATE, value, "hard state")
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[Value], value: bytes, what: str) -> Value:
+def _decode[Value](decoder: msgspec.msgpack.Decoder[Value], value: bytes, what: str) -> Value:
     try:
         return decoder.decode(value)
     except msgspec.MsgspecError as error:

@@ -58,7 +58,7 @@ async def call_node(
             return await read_response(chunks, bytes_max)
     except RpcError as error:
         return error
-    except (PeerUnavailable, TimeoutError):
+    except PeerUnavailable, TimeoutError:
         return None
 
 

@@ -72,7 +72,7 @@ class Lifecycle:
         """Wrap an RPC handler so that it aborts as soon as the node goes out of service."""
         catch_up = self.node.catch_up
 
-        async def guarded(sender: bytes, body: bytes) -> AsyncGenerator[ResponsePart, None]:
+        async def guarded(sender: bytes, body: bytes) -> AsyncGenerator[ResponsePart]:
             self._check_serving()
             if needs_ledger and not await catch_up.wait_during_startup():
                 raise RpcError("not-ready", catch_up.describe_progress())

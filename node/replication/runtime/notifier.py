@@ -145,7 +145,7 @@ class Notifier:
         for certified in (False, True):
             self._wake(certified=certified)
 
-    async def heights(self, after: int, *, certified: bool) -> AsyncGenerator[int, None]:
+    async def heights(self, after: int, *, certified: bool) -> AsyncGenerator[int]:
         """Yield the latest height whenever it increases beyond `after`.
 
         With `certified`, follow the certified height instead of the executed one.

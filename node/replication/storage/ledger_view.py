@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import groupby, islice
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from contracts import exchanges
 from contracts.application_grants import list_application_grants
@@ -40,8 +40,6 @@ from ledger.errors import Malformed
 from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
 from ledger.types import Height, LeafIndex
 from node.replication.replica.ports import StoreReader
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True)
@@ -93,7 +91,7 @@ class StoredBlock(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class KeyRange(Generic[Item]):
+class KeyRange[Item]:
     """The values under one key prefix, which are read and parsed lazily in key order."""
 
     reader: StoreReader
@@ -180,7 +178,7 @@ class LedgerView:
             fields += (by_name[each.name] for each in removed)
         return tuple(fields)
 
-    def _state(self, prefix: bytes, parse: Callable[[bytes], Item]) -> KeyRange[Item]:
+    def _state[Item](self, prefix: bytes, parse: Callable[[bytes], Item]) -> KeyRange[Item]:
         return KeyRange(self.reader, store_keys.state_key(prefix), parse)
 
     # Append-only lists. `contracts.state` defines their names.

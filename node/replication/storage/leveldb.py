@@ -137,7 +137,7 @@ def is_locked(path: Path) -> bool:
     with suppress(OSError), (path / "LOCK").open("rb") as lock:
         try:
             os.lockf(lock.fileno(), os.F_TEST, 0)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return True
     return False
 
@@ -262,7 +262,7 @@ class LedgerStore:
 
         return write
 
-    def snapshot(self) -> "Snapshot":
+    def snapshot(self) -> Snapshot:
         """Return a point-in-time snapshot of the store."""
         self._reads.begin()
         try:

@@ -102,7 +102,7 @@ class Cipher:
         """Decrypt a value, or raise `StoreCorrupt`."""
         try:
             return self._aead.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], location)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             message, remedy = self._corruption
             raise StoreCorrupt(message, remedy=remedy) from None
 

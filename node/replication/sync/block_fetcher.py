@@ -86,7 +86,7 @@ class BlockFetcher:
         self._anchor_updater = AnchorUpdater(node)
         self._save_task: asyncio.Task[None] | None = None
 
-    async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes]:
         """Handle a block request from a lagging member. Raises `RpcError`."""
         try:
             request = PEER_MESSAGE.decode(body)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache, partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 import structlog
@@ -99,7 +99,6 @@ ANONYMOUS_THREADS_MAX = 2
 
 log = structlog.get_logger("concordat")
 
-Result = TypeVar("Result")
 
 COOKIE_BYTES_MAX = 4_096
 """Size of the largest cookie that browsers are required to store (RFC 6265 §6.1)."""
@@ -295,7 +294,7 @@ class Console:
             result = await self.run_in_thread(ctx, handler, ctx)
         return replace(result, headers=(*headers, *result.headers))
 
-    async def run_in_thread(
+    async def run_in_thread[Result](
         self, ctx: PageContext, function: Callable[..., Result], *arguments: Any
     ) -> Result:
         """Run a blocking function in a worker thread."""

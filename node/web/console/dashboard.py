@@ -49,7 +49,7 @@ class Period:
     until_ms: int
 
     @property
-    def previous(self) -> "Period":
+    def previous(self) -> Period:
         """The period of the same length that ends where this one starts."""
         return Period(2 * self.since_ms - self.until_ms, self.since_ms)
 

@@ -491,7 +491,7 @@ class Notifier:
         """Return the stage of each announced item, by role and key."""
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=dict[str, dict[str, int]])
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return {}
 
 

@@ -66,7 +66,7 @@ class WebPage:
 
     path: str
     handler: (
-        Callable[["PageContext"], PageResponse] | Callable[["PageContext"], Awaitable[PageResponse]]
+        Callable[[PageContext], PageResponse] | Callable[[PageContext], Awaitable[PageResponse]]
     )
     roles: tuple[str, ...] = ROLES
     accepts_files: bool = False
@@ -247,7 +247,7 @@ def parse_end_date(ctx: PageContext, field_errors: dict[str, str]) -> int:
         until_ms = ctx.translator.midnight_ms(str(ctx.form.get("until", "")), after=1)
     except OverflowError:
         until_ms = latest_ms + 1
-    except (ValueError, OSError):
+    except ValueError, OSError:
         field_errors["until"] = ctx._(
             N_("Enter a date as year, month and day, such as 2030-12-31.")
         )

@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import dataclass
 from hashlib import sha256
 from threading import Lock
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from cachetools import LRUCache
@@ -20,8 +20,6 @@ from itsdangerous import BadData, Signer, URLSafeSerializer
 from node.roles import READER_ROLES
 from node.web.handlers.context import DepartmentContext
 from node.web.tokens import Token, principal_key
-
-T = TypeVar("T")
 
 SESSION_COOKIE = "concordat-session"
 
@@ -55,7 +53,7 @@ class CookieSigner:
         """Serialize and sign a value. It is not encrypted, and is valid only for its own type."""
         return self._serializer(type(content)).dumps(msgspec.to_builtins(content))
 
-    def loads(self, cookie: str, expected: type[T]) -> T | None:
+    def loads[T](self, cookie: str, expected: type[T]) -> T | None:
         """Return the content of a cookie, or None unless this signer signed it for that type."""
         try:
             return msgspec.convert(self._serializer(expected).loads(cookie), expected)

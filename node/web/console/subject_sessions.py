@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from threading import Lock
-from typing import Any, TypeVar
+from typing import Any
 
 from cachetools import LRUCache
 
@@ -59,8 +59,6 @@ HISTORY_BUILDS_MAX = 2
 RETURN_URL_LENGTH_MAX = 1_000
 """Maximum length of `return_to`, which must fit in the cookie of a sign-in."""
 
-Result = TypeVar("Result")
-
 
 @dataclass(frozen=True, slots=True)
 class StoredPeriod:
@@ -71,7 +69,7 @@ class StoredPeriod:
     compressed_proof: bytes
 
     @classmethod
-    def from_view(cls, view: AccessLogView) -> "StoredPeriod":
+    def from_view(cls, view: AccessLogView) -> StoredPeriod:
         """Serialize a response. Blocks. `compressed_proof` is empty if it has no proof."""
         proof = zlib.compress(view.proof.encode(), level=1) if view.proof else b""
         view_json = view.model_copy(update={"proof": None}).model_dump_json().encode()
@@ -209,7 +207,7 @@ def get_sessions(ctx: PageContext) -> SubjectSessions:
     return sessions
 
 
-async def run_in_thread(
+async def run_in_thread[Result](
     ctx: PageContext, function: Callable[..., Result], *arguments: Any
 ) -> Result:
     """Run a function in one of the few worker threads for requests without a console session."""

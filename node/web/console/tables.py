@@ -64,7 +64,7 @@ class Table:
         for row in self.rows:
             yield [cell if isinstance(cell, Cell) else Cell(cell) for cell in row]
 
-    def without_empty_column(self, heading: str) -> "Table":
+    def without_empty_column(self, heading: str) -> Table:
         """Return the table without a column, if that has no values."""
         index = self.columns.index(heading)
         if any(row[index].value is not None for row in self.iter_cells()):

@@ -6,7 +6,6 @@ the leader, so only a request that is about to fail waits for one.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from contracts.grants import Grant, find_grant_refusal, get_grant
 from node.gateway.exchange.errors import ExchangeRefused
@@ -22,8 +21,6 @@ CATCH_UP_S = 5.0
 POSSIBLY_STALE_PROBLEMS = ("not-found", "denied", "outside-scope", "grant-required")
 """Problems that may only mean that this node lags behind the ledger."""
 
-Result = TypeVar("Result")
-
 
 async def catch_up(department: DepartmentContext) -> bool:
     """Wait until this node has every committed record. Return False if no leader confirms it."""
@@ -33,7 +30,7 @@ async def catch_up(department: DepartmentContext) -> bool:
     return await node.read_barrier(timeout_s=CATCH_UP_S) is not None
 
 
-async def read_with_catch_up(
+async def read_with_catch_up[Result](
     department: DepartmentContext,
     read: Callable[[], Result],
     is_stale: Callable[[Result], bool] = lambda _: False,
@@ -107,7 +104,7 @@ async def resolve_grant_id(
     return grant.grant_id.hex()
 
 
-async def retry_if_amended(
+async def retry_if_amended[Result](
     department: DepartmentContext, grant: Grant, send: Callable[[Grant], Awaitable[Result]]
 ) -> Result:
     """Send a request under a grant, and once more if the provider knew of a newer version.

@@ -51,7 +51,7 @@ class SharedComponents:
     witness_client: WitnessClient
     usage_stats: UsageStats | None
     reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    reload_sources: Callable[["DepartmentContext"], Awaitable[None]] | None = None
+    reload_sources: Callable[[DepartmentContext], Awaitable[None]] | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -84,7 +84,7 @@ class DepartmentContext:
     retention: RetentionEnforcer
     access_logs: AccessLogComponents
     consent: ConsentComponents
-    hosted_departments: tuple["DepartmentContext", ...] = ()
+    hosted_departments: tuple[DepartmentContext, ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
     alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
@@ -123,7 +123,7 @@ class DepartmentContext:
         return self.shared.usage_stats
 
     @property
-    def departments(self) -> tuple["DepartmentContext", ...]:
+    def departments(self) -> tuple[DepartmentContext, ...]:
         """This department, followed by those that it hosts."""
         return (self, *self.hosted_departments)
 

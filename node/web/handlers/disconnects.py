@@ -2,14 +2,14 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from starlette.requests import ClientDisconnect, Request
 
-Result = TypeVar("Result")
 
-
-async def cancel_on_disconnect(request: Request, work: Coroutine[Any, Any, Result]) -> Result:
+async def cancel_on_disconnect[Result](
+    request: Request, work: Coroutine[Any, Any, Result]
+) -> Result:
     """Return the result of `work`. Any unread part of the request's body is discarded.
 
     Raises:

@@ -7,7 +7,7 @@ the receipt are scanned, up to a limit.
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from contracts.exchanges import Acknowledgement, Item, Void
 from contracts.grants import get_grant
@@ -29,8 +29,6 @@ CHUNK_LEAVES = 64
 
 _FOLLOW_UP_KINDS = ("exchange.acknowledgements", "exchange.voids", "write.outcome")
 
-_Item = TypeVar("_Item")
-
 
 @dataclass(slots=True)
 class ScanBudget:
@@ -41,11 +39,11 @@ class ScanBudget:
 
 
 @dataclass(frozen=True, slots=True)
-class FollowUp(Generic[_Item]):
+class FollowUp[Item]:
     """A follow-up, and the record that contains it."""
 
     record: StoredRecord
-    item: _Item
+    item: Item
 
 
 class FollowUps(NamedTuple):

@@ -686,7 +686,7 @@ def _build_recent(
 
 def _merge_accesses(
     view: LedgerView,
-    lists: Sequence[Iterator["_Access"]],
+    lists: Sequence[Iterator[_Access]],
     named: frozenset[bytes],
     since_ms: int,
     *,
@@ -932,7 +932,7 @@ async def _prove_access_log(
         await wait_until_certified(department.node)
         async with department.access_logs.service.proof_lock:
             return await in_thread(prove)
-    except (NotCertified, Problem, Unprovable):
+    except NotCertified, Problem, Unprovable:
         notices = await in_thread(_load_notices, department, all_logs, executor=REQUEST_POOL)
         return _ProvenLog(
             None, notices, await in_thread(_load_periods, department, executor=REQUEST_POOL)

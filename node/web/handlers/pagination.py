@@ -3,14 +3,10 @@
 import base64
 import binascii
 from collections.abc import Callable
-from typing import TypeVar
 
 from node.replication.storage.ledger_view import KeyRange
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 PAGE_ROWS_MAX = 2_000
 PAGE_BYTES_MAX = 4 * 1024 * 1024
@@ -23,7 +19,7 @@ def decode_cursor(cursor: str | None, *, prefix: bytes) -> bytes | None:
         return None
     try:
         key = base64.urlsafe_b64decode(cursor.encode("ascii"))
-    except (binascii.Error, UnicodeEncodeError, ValueError):
+    except binascii.Error, UnicodeEncodeError, ValueError:
         raise Problem("invalid-request", "the cursor is malformed") from None
     if not key.startswith(prefix):
         raise Problem("invalid-request", "the cursor belongs to another list")
@@ -35,7 +31,7 @@ def encode_cursor(key: bytes) -> str:
     return base64.urlsafe_b64encode(key).decode("ascii")
 
 
-def paginate(
+def paginate[Item, Result](
     department: DepartmentContext,
     source: KeyRange[Item],
     cursor: str | None,

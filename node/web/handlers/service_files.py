@@ -118,7 +118,7 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
             return await _require_published(node, data, dataset)
         except RpcError as error:
             errors.append(error)
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             continue
     if errors:
         raise errors[0]

@@ -328,7 +328,7 @@ def _check_client_certificates(config: Config, now_ms: int) -> Iterator[HealthCh
         try:
             files = config.base / table["certificate_file"], config.base / table["key_file"]
             expires_ms = _read_expiry_ms(files[0])
-        except (KeyError, TypeError, OSError):  # it has none, or the `sources` check reports it
+        except KeyError, TypeError, OSError:  # it has none, or the `sources` check reports it
             continue
         subject = LocalizedText("the client certificate of the source %(name)s", name=name)
         remedy = _describe_renewal(*files)
@@ -413,7 +413,7 @@ def read_last_backup_ms(config: Config) -> int | None:
     """Return the Unix time of the last backup, or None if it is unknown."""
     try:
         return int((config.path(config.node.spool) / BACKUP_FILE).read_text("ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -666,7 +666,7 @@ def _load_samples(config: Config) -> list[tuple[int, Mapping[str, int]]]:
             (int(time_ms), {str(name): int(free) for name, free in by_name.items()})
             for time_ms, by_name in samples
         ]
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return []
 
 

@@ -1,7 +1,5 @@
 """Queries the health of other nodes over the peer port."""
 
-from typing import TypeVar
-
 import msgspec
 
 from ledger.genesis import GenesisFile
@@ -25,9 +23,6 @@ _NO_RESPONSE_REMEDY = (  # members do not respond to nodes that the ledger does 
 NO_RESPONSE = DialFailure("it does not respond", _NO_RESPONSE_REMEDY)
 
 
-Response = TypeVar("Response", bound=msgspec.Struct)
-
-
 class PeerProbe:
     """Sends one-off RPC requests to nodes, authenticated with this node's keys."""
 
@@ -37,7 +32,7 @@ class PeerProbe:
         self._hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, identity.node_id, "rpc")
         self._resolver = Resolver()
 
-    async def request(
+    async def request[Response: msgspec.Struct](
         self,
         address: str,
         tls_key: bytes,
@@ -71,7 +66,7 @@ class PeerProbe:
                 ),
                 type=response_type,
             )
-        except (PeerUnavailable, RpcError, msgspec.DecodeError, RecursionError):
+        except PeerUnavailable, RpcError, msgspec.DecodeError, RecursionError:
             return NO_RESPONSE
         except (OSError, UnicodeError, ConfigInvalid) as error:
             return explain_dial_error(error)

@@ -235,7 +235,7 @@ class Health:
         except NodeError as error:
             log.warning("free disk space could not be recorded", error=str(error))
 
-    async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
+    async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes]:
         """Handle the `HEALTH_METHOD` RPC."""
         node = self._node
         checks = []
@@ -278,7 +278,7 @@ class Health:
                 chunks = network.call(peer, HEALTH_METHOD, b"", timeout_s=PEER_TIMEOUT_S)
                 data = await read_response(chunks, PEER_RESPONSE_BYTES_MAX)
             return msgspec.json.decode(data, type=HealthResponse)
-        except (PeerUnavailable, TimeoutError, RpcError, msgspec.DecodeError, RecursionError):
+        except PeerUnavailable, TimeoutError, RpcError, msgspec.DecodeError, RecursionError:
             return None
 
     async def _query_voters(self) -> None:
@@ -728,7 +728,7 @@ def _installed_version() -> str:
     """Return the installed version, which the next start will run."""
     try:
         return version("concordat-ledger") or VERSION
-    except (PackageNotFoundError, ValueError):  # an installation is in progress
+    except PackageNotFoundError, ValueError:  # an installation is in progress
         return VERSION
 
 

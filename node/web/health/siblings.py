@@ -152,7 +152,7 @@ class SiblingComparison:
             detail = "the provider's node is comparing the source's file with its other nodes"
             raise RpcError("not-ready", detail)
 
-    async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
+    async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes]:
         """Handle the `DIGESTS_METHOD` RPC."""
         if sender not in list_siblings(self._node, self._department):
             raise RpcError("not-the-provider", "only nodes of the same department compare files")

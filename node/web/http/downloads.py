@@ -24,7 +24,7 @@ async def stream_download(
     request: Request,
     department: DepartmentContext,
     token: Token,
-    chunks: AsyncGenerator[bytes, None],
+    chunks: AsyncGenerator[bytes],
     *,
     first_chunk: bytes = b"",
 ) -> AsyncIterator[bytes]:

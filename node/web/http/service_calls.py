@@ -237,7 +237,7 @@ def _build_response(
 
 async def _read_body(
     department: DepartmentContext, received: DataResponse
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the body for as long as the grant is valid, like the download of an export."""
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     barrier_due_s = time.monotonic() + BARRIER_INTERVAL_S

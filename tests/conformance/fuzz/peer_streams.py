@@ -98,7 +98,7 @@ async def _read_frames(reader: asyncio.StreamReader) -> None:
     while True:
         try:
             kind, payload = await read_frame(reader)
-        except (Malformed, asyncio.IncompleteReadError):
+        except Malformed, asyncio.IncompleteReadError:
             return
         decoder = DECODERS.get(kind)
         if decoder is not None:
@@ -112,7 +112,7 @@ async def _call(data: bytes) -> None:
     try:
         async for chunk in client.call("echo", b"", timeout_s=60):
             received += len(chunk)
-    except (RpcError, PeerUnavailable):
+    except RpcError, PeerUnavailable:
         pass
     finally:
         await client.close()

@@ -103,7 +103,7 @@ class Replica:
     nonces: frozenset[tuple[bytes, bytes]]
 
     @classmethod
-    def from_genesis(cls, data: bytes) -> "Replica":
+    def from_genesis(cls, data: bytes) -> Replica:
         """Return the replica before the first block."""
         file = parse_genesis_file(data)
         state = genesis_state(file.genesis)
@@ -111,7 +111,7 @@ class Replica:
         tip = genesis_tip(file, state_root=update.root)
         return cls(file.ledger_id, tip, file.ledger_id, state, update.pages, frozenset())
 
-    def execute(self, data: bytes) -> tuple["Replica", ExecutedBlock, list[str]]:
+    def execute(self, data: bytes) -> tuple[Replica, ExecutedBlock, list[str]]:
         """Execute an encoded entry. Returns the new replica, the block and the outcomes."""
         entry, index = parse_entry(data), self.tip.height + 1
         digest = entry_hash(

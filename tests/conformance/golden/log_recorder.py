@@ -63,7 +63,7 @@ def _build_tree(genesis: bytes) -> Tree:
         for entry, origin in _ENTRIES[replica.tip.block_hash].items():
             try:
                 after, block, outcomes = replica.execute(entry)
-            except (Malformed, UnsupportedRules):
+            except Malformed, UnsupportedRules:
                 continue
             tree.steps.append(Step(parent, entry, outcomes, block.tip.block_hash, origin))
             if block.height < HEIGHT_MAX:

@@ -34,7 +34,7 @@ def digest(data: bytes) -> bytes:
 def verify_signature(key: bytes, message: bytes, signature: bytes) -> None:
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         raise VerificationError("signature") from None
 
 

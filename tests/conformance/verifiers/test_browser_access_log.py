@@ -118,7 +118,7 @@ def show(project: Path, register: PatientRegister, *files: bytes) -> list[Any]:
 def show_with_auditor(register: PatientRegister, data: bytes) -> Any:
     try:
         return check_proof(data, register.branch.genesis).facts
-    except (InvalidProof, NewerVersion):
+    except InvalidProof, NewerVersion:
         return None
 
 

@@ -75,9 +75,9 @@ def get_verdicts(proofs: list[bytes], genesis: bytes = GENESIS) -> set[str]:
             try:
                 verify(proof)
                 verdicts.add("valid")
-            except (NewerVersion, concordat_client.NewerVersion):
+            except NewerVersion, concordat_client.NewerVersion:
                 verdicts.add("newer")
-            except (files.InvalidProof, concordat_client.InvalidProof):
+            except files.InvalidProof, concordat_client.InvalidProof:
                 verdicts.add("invalid")
     texts = [{"proof": each.decode(), "genesis": genesis.decode()} for each in proofs]
     for result in verify_in_browser(BROWSER / "bundle.js", texts):

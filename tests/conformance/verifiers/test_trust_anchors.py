@@ -32,9 +32,9 @@ def get_verdicts(check: Callable[[bytes, bytes | None], object]) -> list[str]:
         try:
             check(files[proof], files[chain] if chain else None)
             verdicts.append("confirmed")
-        except (UnconfirmedProof, concordat_client.UnconfirmedProof):
+        except UnconfirmedProof, concordat_client.UnconfirmedProof:
             verdicts.append("unconfirmed")
-        except (InvalidProof, concordat_client.InvalidProof):
+        except InvalidProof, concordat_client.InvalidProof:
             verdicts.append("invalid")
     return verdicts
 

@@ -67,7 +67,7 @@ class RestorablePair:
     def pair(self) -> Pair:
         return Pair(self.nodes.get(REGISTRY) or self.nodes[SECOND], self.nodes[DESK], self.grant_id)
 
-    def run(self, scenario: Callable[["RestorablePair"], Awaitable[None]]) -> None:
+    def run(self, scenario: Callable[[RestorablePair], Awaitable[None]]) -> None:
         async def main() -> None:
             try:
                 async with asyncio.timeout(90):

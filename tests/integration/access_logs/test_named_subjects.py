@@ -109,7 +109,7 @@ class Marriages:
     grant_id: bytes
 
     @classmethod
-    async def publish(cls, pair: Pair, folder: Path, patch: pytest.MonkeyPatch) -> "Marriages":
+    async def publish(cls, pair: Pair, folder: Path, patch: pytest.MonkeyPatch) -> Marriages:
         rows = [(ANNA, "Hill", 1, CARL, 2), (CARL, "Hill", 2, ANNA, 1)]
         source = write_source(folder / "marriages.csv", rows)
         patch.setattr(pair.provider.provider._builder._sources, "for_dataset", lambda _: source)

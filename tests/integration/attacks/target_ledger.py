@@ -50,7 +50,7 @@ class TargetLedger:
     limited: bytes
     revoked: bytes
 
-    def copy(self) -> "TargetLedger":
+    def copy(self) -> TargetLedger:
         return TargetLedger(
             self.consortium, self.branch.copy(), self.used, self.limited, self.revoked
         )

@@ -102,7 +102,7 @@ def test_read_whose_thread_hangs_has_a_receipt(
 ) -> None:
     finished = threading.Event()
 
-    def hang(**_: Any) -> Generator[Row, None, None]:
+    def hang(**_: Any) -> Generator[Row]:
         finished.wait(50)
         yield from ()
 
@@ -130,7 +130,7 @@ FINDINGS: dict[str, list[Row] | Exception] = {
 def stream_findings(barrier: threading.Barrier, real: Callable[..., Any]) -> Callable[..., Any]:
     """Let a search for a name in FINDINGS pass the barrier twice, and then end that way."""
 
-    def stream(**options: Any) -> Generator[Row, None, None]:
+    def stream(**options: Any) -> Generator[Row]:
         names = [each.value for each in options["query"].conditions if each.field.name == "name"]
         if not names:
             yield from real(**options)

@@ -38,7 +38,7 @@ _numbers = count()
 class Grants:
     """One grant for each kind of limit. Each allows `size` lookups."""
 
-    async def create(self, nodes: Siblings, size: int) -> "Grants":
+    async def create(self, nodes: Siblings, size: int) -> Grants:
         self._nodes, self.ids = nodes, {}
         probe = await create_grant(nodes.pair(FIRST), limits=Limits(size_bytes_max=10**6))
         await exchange_for_case(nodes.pair(FIRST), ADA, case="case", by=probe)

@@ -86,12 +86,12 @@ class PublishingConsortium:
         usual = ("--config", str(self.home / "node.toml"), "--sharing", "conditional", "--yes")
         return self.run("registry", "dataset", "add", file, *usual, *options)
 
-    def add(self, file: Path, *options: str) -> "Grant":
+    def add(self, file: Path, *options: str) -> Grant:
         done = self.try_add(file, *options)
         assert done.returncode == 0, done.stderr
         return Grant(self, file.stem)
 
-    def add_when_asked(self, file: Path, *options: str, reason: str, remedy: str) -> "Grant":
+    def add_when_asked(self, file: Path, *options: str, reason: str, remedy: str) -> Grant:
         """Require that `--yes` stops for this reason, then add the option that it prints."""
         refused = self.try_add(file, *options)
         assert refused.returncode != 0, refused.stdout
@@ -100,7 +100,7 @@ class PublishingConsortium:
         assert file.name not in (self.home / "node.toml").read_text(encoding="utf-8")
         return self.add(file, *options, *remedy.split())
 
-    def publish(self, name: str, settings: Mapping[str, str], /, **types: str) -> "Grant":
+    def publish(self, name: str, settings: Mapping[str, str], /, **types: str) -> Grant:
         """Declare a source in `node.toml`, and publish it with the subject field `person`."""
         with (self.home / "node.toml").open("a", encoding="utf-8") as file:
             file.write(f'\n[sources.{name}]\ndataset = "{name}"\n')

@@ -15,7 +15,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx2
 from support import id_tokens
@@ -42,10 +42,8 @@ LIBFAKETIME = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1"
 SLEEP_PATCH = "import select, time\ntime.sleep = lambda s: select.select([], [], [], s)\n"
 """libfaketime 0.9.10 also shifts the monotonic deadline of `time.sleep`, which then fails."""
 
-T = TypeVar("T")
 
-
-def wait_for(poll: Callable[[], T | None], description: str) -> T:
+def wait_for[T](poll: Callable[[], T | None], description: str) -> T:
     """Return the first true result. It polls less than 30 times, which is a person's rate limit."""
     deadline, pause_s = time.monotonic() + WAIT_S, 0.1
     while not (result := poll()):
@@ -55,7 +53,7 @@ def wait_for(poll: Callable[[], T | None], description: str) -> T:
     return result
 
 
-def in_parallel(action: Callable[[T], object], items: Iterable[T]) -> None:
+def in_parallel[T](action: Callable[[T], object], items: Iterable[T]) -> None:
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(action, items))
 

@@ -1,11 +1,7 @@
 """Interning: assigns consecutive ids to values in order of first use."""
 
-from typing import Generic, TypeVar
 
-V = TypeVar("V")
-
-
-class Interner(Generic[V]):
+class Interner[V]:
     """Maps values to ids. `values[id]` is the inverse."""
 
     def __init__(self) -> None:

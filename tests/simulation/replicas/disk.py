@@ -51,7 +51,7 @@ class Disk:
     hard_state: HardState = HardState()
     tip_height: int = 0
     torn: ports.Batch | None = None
-    lost: "Disk | None" = None
+    lost: Disk | None = None
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None. Raises StoreCorrupt on a checksum mismatch."""
@@ -107,7 +107,7 @@ class Disk:
         value = self.values.get(store_keys.entry_key(self.last_entry))
         return 0 if value is None else _LOGGED.decode(value).entry.term
 
-    def roll_back(self, earlier: "Disk") -> None:
+    def roll_back(self, earlier: Disk) -> None:
         """Restore an earlier store while leaving the watermark unchanged."""
         self.lost = self.copy()
         self.values = dict(earlier.values)
@@ -115,12 +115,12 @@ class Disk:
         self.batch_number = earlier.batch_number
         self.hard_state, self.tip_height = earlier.hard_state, earlier.tip_height
 
-    def copy(self) -> "Disk":
+    def copy(self) -> Disk:
         """Return a backup of the disk."""
         keys = {prefix: dict(prefix_keys) for prefix, prefix_keys in self.keys.items()}
         return replace(self, values=dict(self.values), keys=keys, corrupt=set(), misdirected={})
 
-    def copy_store(self) -> "Disk":
+    def copy_store(self) -> Disk:
         """Return a healthy disk with a copy of the store, but not of the watermark."""
         disk = Disk(batch_number=self.batch_number - 1)
         disk._apply(ports.Batch(self.batch_number, self.values, (), EMPTY_WATERMARK))

@@ -96,7 +96,7 @@ class Forger:
                 return self._items(kind, real or ())
             case inspect.TupleType():
                 known = real or (None,) * len(kind.item_types)
-                return tuple(map(self._field, kind.item_types, known))
+                return tuple(map(self._field, kind.item_types, known, strict=False))
             case inspect.BytesType():
                 return self._bytes(kind, real)
             case inspect.IntType():

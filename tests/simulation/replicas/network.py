@@ -28,7 +28,7 @@ class Network:
         responses: Recent responses by link and type, which faults can replay.
     """
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.cuts: set[tuple[bytes, bytes]] = set()
         self.filters: dict[tuple[bytes, bytes], type] = {}

@@ -113,7 +113,7 @@ class Options:
         }
 
     @classmethod
-    def draw(cls, rng: RandomSource, *, profile: str = "") -> "Options":
+    def draw(cls, rng: RandomSource, *, profile: str = "") -> Options:
         """Draw a seed's options. `profile` is a key of PROFILES_BY_NAME, or "" for a random one."""
         election_ticks = rng.choice((10, 4, 6, 10, 20))
         nodes = rng.choice((3, 5, 3, 5, 7, 3, 5, 3, 5, 7, 1, 3))
@@ -165,7 +165,7 @@ class Options:
         return options
 
     @classmethod
-    def draw_byzantine(cls, rng: RandomSource, *, profile: str = "") -> "Options":
+    def draw_byzantine(cls, rng: RandomSource, *, profile: str = "") -> Options:
         """Draw options for a Byzantine run, with fewer faults so that both sides make progress."""
         options = cls.draw(rng, profile=profile)
         options.nodes = options.voters = rng.choice((3, 4, 5))
@@ -181,7 +181,7 @@ class Options:
         return options
 
     @classmethod
-    def draw_hostile(cls, rng: RandomSource, *, votes: bool, profile: str = "") -> "Options":
+    def draw_hostile(cls, rng: RandomSource, *, votes: bool, profile: str = "") -> Options:
         """Draw options for a run with a hostile member, which is a voter if `votes` is set.
 
         A hostile voter is most often one of four. A certificate then needs three signatures, so two

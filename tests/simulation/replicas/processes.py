@@ -53,7 +53,7 @@ class Process:
     readers: list[int] = field(default_factory=list)
 
 
-def open_process(world: "World", address: bytes, disk: Disk) -> Process:
+def open_process(world: World, address: bytes, disk: Disk) -> Process:
     """Open a replica on its disk, as `runtime` does. Raises NodeError or LogCorrupt."""
     node = address[:32]
 

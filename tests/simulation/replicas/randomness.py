@@ -11,9 +11,6 @@ bug, and then one line per frame. `*N` stands for N empty frames.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 PROBABILITY_SCALE = 10_000
 """Resolution of probabilities."""
@@ -69,7 +66,7 @@ class RandomSource:
         """Return an integer in [low, high]. `low` is the benign outcome."""
         return low + self.below(high - low + 1) if high > low else low
 
-    def choice(self, items: Sequence[Item]) -> Item:
+    def choice[Item](self, items: Sequence[Item]) -> Item:
         """Return one of the items. The first is the benign outcome."""
         return items[self.below(len(items))]
 

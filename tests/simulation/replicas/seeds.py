@@ -92,7 +92,7 @@ class Stats:
         refusals = (refused.code for refused in world.history.refused.values())
         self.counts["unknown-key-refused"] += sum(code == "unknown-key" for code in refusals)
 
-    def merge(self, other: "Stats") -> None:
+    def merge(self, other: Stats) -> None:
         """Add the counts of other seeds."""
         self.seeds += other.seeds
         self.steps += other.steps

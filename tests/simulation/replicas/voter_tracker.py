@@ -45,7 +45,7 @@ class VoterTracker:
         changed: By the height of each voter change, the previous sets, which must also certify it.
     """
 
-    def __init__(self, world: "World", voters: VoterSet) -> None:
+    def __init__(self, world: World, voters: VoterSet) -> None:
         self._world = world
         self.height = self.time_ms = 0
         self.members: tuple[bytes, ...] = world.nodes

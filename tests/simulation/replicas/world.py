@@ -155,7 +155,7 @@ class World:
         for node in self.nodes:
             self.start(node)
 
-    def start_twins(self, adversary: "ByzantineNodes") -> None:
+    def start_twins(self, adversary: ByzantineNodes) -> None:
         """Start the second process of every Byzantine node."""
         self.adversary = adversary
         for node in sorted(self.byzantine):

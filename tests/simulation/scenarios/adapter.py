@@ -97,7 +97,7 @@ class Member:
         self.raft.persisted()
 
     def process_ready(
-        self, others: dict[NodeId, "Member"]
+        self, others: dict[NodeId, Member]
     ) -> tuple[list[OutgoingMessage], list[str]]:
         """Process one `Ready`, and return the messages to send and the output lines."""
         raft, output = self.raft, list[str]()
@@ -136,7 +136,7 @@ class Member:
             ]
         return [f"applies {format_position(logged)} {format_data(data)}"]
 
-    def _install(self, source: "Member") -> None:
+    def _install(self, source: Member) -> None:
         last = source.state[-1]
         point = LogPosition(last.entry.index, last.entry.term, last.hash)
         if self.raft.install(point, source.raft.configuration):

@@ -194,7 +194,7 @@ class Driver:
         changes = data.startswith(ENTER) or data == LEAVE
         return self.raft.propose(data, changes_configuration=changes)
 
-    def install(self, other: "Driver") -> bool:
+    def install(self, other: Driver) -> bool:
         """Install another node's state, as block sync would."""
         index = other.raft.applied_index
         if index == other.disk.start.index:

@@ -24,7 +24,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevConsortium]:
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator["Browser"]:
+def browser() -> Iterator[Browser]:
     """Module-scoped, because Playwright's event loop must not run during other modules' tests."""
     with chromium() as instance:
         yield instance

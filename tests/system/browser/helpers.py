@@ -37,7 +37,7 @@ LIKE_A_PHONE = {
 
 
 @contextmanager
-def chromium(**options: Any) -> Iterator["Browser"]:
+def chromium(**options: Any) -> Iterator[Browser]:
     """Launch Chromium with Playwright's options, or skip the test if it is missing."""
     path = needs_browser()
     from playwright.sync_api import sync_playwright
@@ -52,7 +52,7 @@ def chromium(**options: Any) -> Iterator["Browser"]:
             browser.close()
 
 
-def expect(locator: "Locator") -> "LocatorAssertions":
+def expect(locator: Locator) -> LocatorAssertions:
     """Playwright's `expect`, imported lazily because the package is optional."""
     from playwright.sync_api import expect as expected
 
@@ -60,7 +60,7 @@ def expect(locator: "Locator") -> "LocatorAssertions":
     return expected(locator)
 
 
-def open_session(browser: "Browser", url: str, token: str, **options: Any) -> "BrowserContext":
+def open_session(browser: Browser, url: str, token: str, **options: Any) -> BrowserContext:
     """Open a new browser context and sign in with a token."""
     context = browser.new_context(base_url=url, locale="en-GB", **options)
     page = context.new_page()
@@ -72,12 +72,12 @@ def open_session(browser: "Browser", url: str, token: str, **options: Any) -> "B
     return context
 
 
-def confirm(page: "Page") -> None:
+def confirm(page: Page) -> None:
     """Wait for the confirmation page of the submitted form, and confirm. Works in any language."""
     page.locator("button[name=confirmed]").click()
 
 
-def find_accessibility_violations(page: "Page") -> list[str]:
+def find_accessibility_violations(page: Page) -> list[str]:
     """Return the page's accessibility violations, including horizontal overflow."""
     from axe_playwright_python.sync_playwright import Axe
 
@@ -107,7 +107,7 @@ _FIND_PHONE_PROBLEMS_JS = """() => {
 }"""
 
 
-def find_phone_problems(page: "Page") -> list[str]:
+def find_phone_problems(page: Page) -> list[str]:
     """Return what displaces a page's content at 390 px: filters, or the header with its tabs."""
     page.set_viewport_size({"width": 390, "height": 900})
     return list(page.evaluate(_FIND_PHONE_PROBLEMS_JS))
@@ -122,7 +122,7 @@ _READ_EVIDENCE_JS = """() => {
 }"""
 
 
-def find_time_problems(page: "Page") -> list[str]:
+def find_time_problems(page: Page) -> list[str]:
     """Return the times on a page that lack their year, seconds or zone."""
     text = page.evaluate(_READ_EVIDENCE_JS)
     return [f"incomplete time: {each}" for each in find_incomplete_times(text)]
@@ -140,7 +140,7 @@ _FIND_ENGLISH_JS = """() => {
 }"""
 
 
-def find_untranslated(page: "Page", user_content: str) -> list[str]:
+def find_untranslated(page: Page, user_content: str) -> list[str]:
     """Return English phrases on a translated page, except those found in `user_content`."""
     return [
         f"not translated: {text}"

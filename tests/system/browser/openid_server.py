@@ -117,7 +117,7 @@ class _Payload(OAuth2Payload):
 
 
 class _Request(OAuth2Request):
-    def __init__(self, handler: "_Handler", form: dict[str, str]) -> None:
+    def __init__(self, handler: _Handler, form: dict[str, str]) -> None:
         super().__init__(handler.command, handler.issuer + handler.path, headers=handler.headers)
         self._form = form
         self._query = dict(parse_qsl(urlsplit(handler.path).query))

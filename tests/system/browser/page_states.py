@@ -49,7 +49,7 @@ class PageState:
     path: str
     role: str = "steward"
     department: str = "civil-affairs"
-    then: Callable[["Page"], None] | None = None
+    then: Callable[[Page], None] | None = None
 
 
 @dataclass
@@ -62,11 +62,11 @@ class RunningCity:
     """
 
     cluster: Cluster
-    browser: "Browser"
+    browser: Browser
     ids: dict[str, str]
     signed_in: dict[tuple[str, str], Any] = field(default_factory=dict)
 
-    def person(self, state: PageState, **options: Any) -> "Page":
+    def person(self, state: PageState, **options: Any) -> Page:
         """Open a page signed in with the state's role, or anonymously if it has none."""
         department, key = self.cluster[state.department], (state.department, state.role)
         if state.role and key not in self.signed_in:
@@ -77,7 +77,7 @@ class RunningCity:
         options |= {"ignore_https_errors": True}  # the issuer's certificate is self-signed
         return self.browser.new_context(locale="en-GB", **options).new_page()
 
-    def open(self, page: "Page", state: PageState, language: str = "en") -> int:
+    def open(self, page: Page, state: PageState, language: str = "en") -> int:
         """Load a page state and run its action. Returns the total size of its files in bytes."""
         path = state.path.format(**self.ids)
         page.goto(f"{path}{'&' if '?' in path else '?'}lang={language}")
@@ -93,7 +93,7 @@ _PAGE_SIZE_JS = (
 
 
 @contextmanager
-def run_city(directory: Path, browser: "Browser") -> Iterator[RunningCity]:
+def run_city(directory: Path, browser: Browser) -> Iterator[RunningCity]:
     """Run the first scenes of the demo and leave pending work on each page."""
     cluster = Cluster(directory)
     bootstrap_cluster(cluster, FREQUENT_INDEXING)
@@ -214,10 +214,10 @@ SUBMIT_BUTTON = "main form:not([role=search]) .button.first"
 """Selector of the page's submit button."""
 
 
-def fill_and_submit(name: str, text: str) -> Callable[["Page"], None]:
+def fill_and_submit(name: str, text: str) -> Callable[[Page], None]:
     """Return an action that fills the field with ID `name` and submits the form."""
 
-    def then(page: "Page") -> None:
+    def then(page: Page) -> None:
         page.locator(f"#{name}").fill(text)
         page.locator(SUBMIT_BUTTON).click()
         page.wait_for_load_state()
@@ -225,11 +225,11 @@ def fill_and_submit(name: str, text: str) -> Callable[["Page"], None]:
     return then
 
 
-def _open_certificate(page: "Page") -> None:
+def _open_certificate(page: Page) -> None:
     page.locator("footer .seal").click()
 
 
-def _submit_without_fields(page: "Page") -> None:
+def _submit_without_fields(page: Page) -> None:
     """Submit the grant request form with no field selected and too few rows."""
     page.locator("#description").fill("a map")
     page.locator("#purpose").select_option(index=1)
@@ -238,32 +238,32 @@ def _submit_without_fields(page: "Page") -> None:
     page.get_by_role("alert").wait_for()
 
 
-def _expire_session(page: "Page") -> None:
+def _expire_session(page: Page) -> None:
     page.context.clear_cookies(name="concordat-session")
     page.locator("#search").fill(CASE)
     page.locator(SUBMIT_BUTTON).click()
     page.locator("#secret").wait_for()
 
 
-def _submit_approval(page: "Page") -> None:
+def _submit_approval(page: Page) -> None:
     page.locator("[name=decision][value=approve]").check()
     page.locator(SUBMIT_BUTTON).click()
     page.locator("[name=confirmed]").wait_for()
 
 
-def _decide(page: "Page") -> None:
+def _decide(page: Page) -> None:
     _submit_approval(page)
     confirm(page)
     page.get_by_role("alert").wait_for()
 
 
-def _upload_invalid_proof(page: "Page") -> None:
+def _upload_invalid_proof(page: Page) -> None:
     file = {"name": "proof.json", "mimeType": "application/json", "buffer": b"a letter"}
     page.locator("#file").set_input_files(file)  # type: ignore[arg-type]
     page.locator("#result .notice").wait_for()
 
 
-def _sign_in(page: "Page") -> None:
+def _sign_in(page: Page) -> None:
     """Sign in as a resident and wait until the access log is verified and complete."""
 
     def sign_in() -> None:
@@ -273,49 +273,49 @@ def _sign_in(page: "Page") -> None:
     sign_in_until_complete(page, sign_in)
 
 
-def _agree_to_consent(page: "Page") -> None:
+def _agree_to_consent(page: Page) -> None:
     page.locator("[name=decision][value=agree]").click()
     page.get_by_role("button", name="I am").click()
     page.locator("[name=confirmed]").wait_for()
 
 
-def _decline_consent(page: "Page") -> None:
+def _decline_consent(page: Page) -> None:
     page.locator("[name=decision][value=decline]").click()
     page.get_by_role("button", name="I am").click()
     page.locator("[name=confirmed]").click()
     page.locator("#declined").wait_for()
 
 
-def _open_about(page: "Page") -> None:
+def _open_about(page: Page) -> None:
     _sign_in(page)
     page.locator("#about summary").click()
 
 
-def _open_first_entry(page: "Page") -> None:
+def _open_first_entry(page: Page) -> None:
     _sign_in(page)
     page.goto(page.locator(".accesses a").first.get_attribute("href") or "")
     page.locator("a[href*='/my-data/contacts/']").wait_for()
 
 
-def _open_block(page: "Page") -> None:
+def _open_block(page: Page) -> None:
     page.locator(".crumb a").last.click()
     page.locator(".blocks").wait_for()
 
 
-def _open_routine_run(page: "Page") -> None:
+def _open_routine_run(page: Page) -> None:
     page.locator(".routine summary").first.click()
 
 
-def _open_revocation(page: "Page") -> None:
+def _open_revocation(page: Page) -> None:
     page.locator("#actions [popovertarget=revoke-form]").click()
 
 
-def _open_record(page: "Page") -> None:
+def _open_record(page: Page) -> None:
     page.locator(".records a").first.click()
     _wait_until_verified(page)
 
 
-def _wait_until_verified(page: "Page") -> None:
+def _wait_until_verified(page: Page) -> None:
     page.locator('[data-result="valid"]').wait_for()
 
 

@@ -99,7 +99,7 @@ def wait_until_indexed(cluster: Cluster, provider: str) -> None:
     wait_for(is_indexed, "the next usage index")
 
 
-def sign_in(page: "Page", person: ProviderUser) -> None:
+def sign_in(page: Page, person: ProviderUser) -> None:
     """Sign in to the portal, retrying until all providers respond in time."""
     while True:
         page.goto("/my-data/sign-in")
@@ -110,7 +110,7 @@ def sign_in(page: "Page", person: ProviderUser) -> None:
             return
 
 
-def sign_in_until_complete(page: "Page", sign_in: Callable[[], None]) -> None:
+def sign_in_until_complete(page: Page, sign_in: Callable[[], None]) -> None:
     """Sign in repeatedly until the access log is complete, which requires a recount."""
     checked = [f"#check > [data-state={state}]:visible" for state in ("valid", "partial")]
     while True:
@@ -122,7 +122,7 @@ def sign_in_until_complete(page: "Page", sign_in: Callable[[], None]) -> None:
         page.wait_for_timeout(5_000)
 
 
-def reload_until(page: "Page", url: str, selector: str) -> None:
+def reload_until(page: Page, url: str, selector: str) -> None:
     """Load a page until it has an element, which appears once its node has the news."""
 
     def has_element() -> bool:

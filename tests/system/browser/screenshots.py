@@ -43,16 +43,16 @@ UNPUBLISHED = {"sign-in"}
 TRAVELLER = "SYN-000010"
 """Books the journey, so that the visitor's access log stays short."""
 
-PHONE: "ViewportSize" = {"width": 390, "height": 780}
+PHONE: ViewportSize = {"width": 390, "height": 780}
 
 
-def save(page: "Page", directory: Path, name: str, language: str = "en") -> None:
+def save(page: Page, directory: Path, name: str, language: str = "en") -> None:
     """Save what the page shows as `NAME.png`, or `NAME.LANGUAGE.png` if not in English."""
     stem = name if language == "en" else f"{name}.{language}"
     (directory / f"{stem}.png").write_bytes(quantize(page.screenshot()))
 
 
-def submit(page: "Page") -> None:
+def submit(page: Page) -> None:
     with page.expect_navigation():
         page.click(".first")
 
@@ -103,7 +103,7 @@ def run_town(directory: Path, minutes: float) -> Iterator[tuple[Town, SimulatedD
         town.close()
 
 
-def capture_dashboards(browser: "Browser", town: Town, directory: Path) -> None:
+def capture_dashboards(browser: Browser, town: Town, directory: Path) -> None:
     """Capture the example city's dashboards, with their default period."""
     city = RunningCity(town, browser, {})
     capture(city, PageState("town-overview", "/console/overview"), directory)
@@ -112,7 +112,7 @@ def capture_dashboards(browser: "Browser", town: Town, directory: Path) -> None:
     capture(city, PageState("town-alerts", "/console/alerts"), directory)
 
 
-def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
+def capture_portal(browser: Browser, town: Town, directory: Path) -> None:
     """Capture the portal at phone size, during an epidemic."""
     page = browser.new_page(base_url=town.app, viewport=PHONE)
     page.request.post("/sign-in", form={"card": TRAVELLER})
@@ -133,7 +133,7 @@ def capture_portal(browser: "Browser", town: Town, directory: Path) -> None:
     page.close()
 
 
-def capture_application(browser: "Browser", town: Town, directory: Path) -> None:
+def capture_application(browser: Browser, town: Town, directory: Path) -> None:
     """Capture a filled-in form, its receipts on the ledger, and the applicant's access log."""
     language = town.translator.tag
     resident = browser.new_page(base_url=town.app, viewport=PHONE)
@@ -153,7 +153,7 @@ def capture_application(browser: "Browser", town: Town, directory: Path) -> None
     save(resident, directory, "town-my-data", language)
 
 
-def open_access_log(page: "Page", town: Town, accesses: int) -> None:
+def open_access_log(page: Page, town: Town, accesses: int) -> None:
     """Open My data once usage indexes cover this many accesses, and its verification is done."""
 
     def sign_in() -> None:

@@ -8,13 +8,13 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
 
-def open_anonymous(browser: "Browser", node: DevConsortium, **settings: Any) -> "Page":
+def open_anonymous(browser: Browser, node: DevConsortium, **settings: Any) -> Page:
     """Open a page in a new context without signing in."""
     settings = {"locale": "en-GB", "base_url": node.url} | settings
     return browser.new_context(**settings).new_page()
 
 
-def open_signed_in(browser: "Browser", node: DevConsortium, role: str, **settings: Any) -> "Page":
+def open_signed_in(browser: Browser, node: DevConsortium, role: str, **settings: Any) -> Page:
     """Open a page and sign in with the given role. Works in any language."""
     page = open_anonymous(browser, node, **settings)
     page.goto("/console")

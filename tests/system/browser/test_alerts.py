@@ -34,7 +34,7 @@ def registry(desk: DevConsortium) -> DevConsortium:
     return replace(desk, url=f"{host}:{int(port) + 4}", token="cct_dev-registry-steward")
 
 
-def title(page: "Page") -> str:
+def title(page: Page) -> str:
     page.goto("/console/alerts")
     return page.get_by_role("heading", level=1).inner_text()
 
@@ -49,7 +49,7 @@ def call_api(node: DevConsortium, path: str) -> httpx2.Response:
 
 
 def test_anomalous_exchange_triggers_alert(
-    browser: "Browser", desk: DevConsortium, registry: DevConsortium
+    browser: Browser, desk: DevConsortium, registry: DevConsortium
 ) -> None:
     auditor = open_signed_in(browser, registry, "auditor", java_script_enabled=False)
     wait_for(lambda: "No alerts" in title(auditor), "the usage statistics")
@@ -71,7 +71,7 @@ def test_anomalous_exchange_triggers_alert(
 
 
 def test_browser_verifies_the_seals_of_receipts_and_denials(
-    browser: "Browser", desk: DevConsortium
+    browser: Browser, desk: DevConsortium
 ) -> None:
     headers = {"Authorization": f"Bearer {desk.token}"}
     with httpx2.Client(base_url=desk.url, headers=headers, trust_env=False, timeout=60) as client:
@@ -89,7 +89,7 @@ def test_browser_verifies_the_seals_of_receipts_and_denials(
     assert find_accessibility_violations(page) == []
 
 
-def test_operator_is_told_which_roles_have_access(browser: "Browser", desk: DevConsortium) -> None:
+def test_operator_is_told_which_roles_have_access(browser: Browser, desk: DevConsortium) -> None:
     page = open_signed_in(browser, desk, "operator")
     page.goto("/console/access-log")
     expect(page.get_by_text("Permitted roles: steward, auditor")).to_be_visible()

@@ -14,13 +14,13 @@ pytestmark = pytest.mark.slow
 
 
 def test_request_is_sent_with_token_under_path_prefix(
-    node: DevConsortium, browser: "Browser"
+    node: DevConsortium, browser: Browser
 ) -> None:
     """The browser's request interception plays a proxy that serves the node under a prefix."""
     public_url = "https://gateway.example/sharing"
     problems: list[str] = []
 
-    def forward(route: "Route") -> None:
+    def forward(route: Route) -> None:
         url = route.request.url
         if url.startswith(f"{public_url}/"):
             route.fulfill(response=route.fetch(url=url.replace(public_url, node.url)))

@@ -47,7 +47,7 @@ def town() -> Iterator[Town]:
 
 
 @pytest.fixture
-def page(browser: "Browser", town: Town) -> Iterator["Page"]:
+def page(browser: Browser, town: Town) -> Iterator[Page]:
     """A traveller's phone."""
     with browser.new_page(base_url=town.app, viewport={"width": 390, "height": 844}) as phone:
         phone.set_default_timeout(120_000)
@@ -55,16 +55,16 @@ def page(browser: "Browser", town: Town) -> Iterator["Page"]:
         yield phone
 
 
-def check_accessibility(page: "Page") -> None:
+def check_accessibility(page: Page) -> None:
     assert find_accessibility_violations(page) == [], page.url
 
 
-def press(page: "Page", label: str) -> None:
+def press(page: Page, label: str) -> None:
     with page.expect_navigation():
         page.get_by_role("button", name=label).click()
 
 
-def press_until(page: "Page", label: str, heading: str) -> None:
+def press_until(page: Page, label: str, heading: str) -> None:
     """Repeat an action, because a node that has just failed is avoided for some seconds."""
 
     def is_done() -> bool:
@@ -74,14 +74,14 @@ def press_until(page: "Page", label: str, heading: str) -> None:
     wait_for(is_done, heading)
 
 
-def plan_journey(page: "Page") -> str:
+def plan_journey(page: Page) -> str:
     """Open the quote for a ticket and a room, and return the journey's number."""
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     page.goto(page.request.post("/journeys", data=JOURNEY, headers=headers).url)
     return page.url.rpartition("/")[2]
 
 
-def order_journey(page: "Page", town: Town) -> str:
+def order_journey(page: Page, town: Town) -> str:
     """Stop between the order and its bookings, where a failure does the most harm."""
     number = plan_journey(page)
     with closing(Store(town[PORTAL].folder / "app.db")) as store:
@@ -90,7 +90,7 @@ def order_journey(page: "Page", town: Town) -> str:
     return number
 
 
-def read_statuses(page: "Page") -> list[str]:
+def read_statuses(page: Page) -> list[str]:
     """Return the status of the ticket and that of the room."""
     return page.locator(".booking").all_inner_texts()
 
@@ -137,7 +137,7 @@ def test_journeys_rest_on_a_contract(town: Town) -> None:
     assert bases == {"dpv:Contract"}
 
 
-def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> None:
+def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None:
     page.request.post("/sign-in", form={"card": VISITOR})
     page.request.post("/services/rent-allowance")
     plan_journey(page)
@@ -176,7 +176,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: "Page", town: Town) -> No
 
 
 def test_access_report_does_not_call_the_sender_of_a_write_its_recipient(
-    browser: "Browser", page: "Page", town: Town
+    browser: Browser, page: Page, town: Town
 ) -> None:
     plan_journey(page)
     press(page, "Book everything")
@@ -190,7 +190,7 @@ def test_access_report_does_not_call_the_sender_of_a_write_its_recipient(
         expect(table.locator("th").first).to_have_text("Accessed by")
 
 
-def test_manager_sees_the_staged_misuse(browser: "Browser", town: Town) -> None:
+def test_manager_sees_the_staged_misuse(browser: Browser, town: Town) -> None:
     stage_incident(town)
     with open_session(browser, town[PORTAL].url, town[PORTAL].tokens["delegate"]) as context:
         page = context.new_page()
@@ -199,7 +199,7 @@ def test_manager_sees_the_staged_misuse(browser: "Browser", town: Town) -> None:
         check_accessibility(page)
 
 
-def test_steward_starts_with_her_own_grants(browser: "Browser", town: Town) -> None:
+def test_steward_starts_with_her_own_grants(browser: Browser, town: Town) -> None:
     office = town["tax-office"]
     with open_session(browser, office.url, office.tokens["steward"]) as context:
         page = context.new_page()
@@ -214,7 +214,7 @@ def test_steward_starts_with_her_own_grants(browser: "Browser", town: Town) -> N
         assert {"Residents", internal} & set(datasets.all_inner_texts()) == {"Residents"}
 
 
-def test_half_booked_journey_shows_its_room_and_can_be_cancelled(page: "Page", town: Town) -> None:
+def test_half_booked_journey_shows_its_room_and_can_be_cancelled(page: Page, town: Town) -> None:
     number = plan_journey(page)
     with suspended(town, PORTAL, "scenic-park", "journeys"):
         press(page, "Book everything")
@@ -231,7 +231,7 @@ def test_half_booked_journey_shows_its_room_and_can_be_cancelled(page: "Page", t
     assert list_rooms(town, number) == []
 
 
-def test_lost_confirmation_is_found_after_the_grant_has_ended(page: "Page", town: Town) -> None:
+def test_lost_confirmation_is_found_after_the_grant_has_ended(page: Page, town: Town) -> None:
     number = plan_journey(page)
     press(page, "Book everything")
     with closing(Store(town[PORTAL].folder / "app.db")) as store:
@@ -243,7 +243,7 @@ def test_lost_confirmation_is_found_after_the_grant_has_ended(page: "Page", town
     assert len(list_rooms(town, number)) == 1
 
 
-def test_cancellation_that_races_with_the_booking_leaves_no_room(page: "Page", town: Town) -> None:
+def test_cancellation_that_races_with_the_booking_leaves_no_room(page: Page, town: Town) -> None:
     number = order_journey(page, town)
     cookies = {each["name"]: each["value"] for each in page.context.cookies()}
     with (
@@ -256,7 +256,7 @@ def test_cancellation_that_races_with_the_booking_leaves_no_room(page: "Page", t
     assert list_rooms(town, number) == []
 
 
-def test_unknown_outcome_says_whom_to_ask(page: "Page", town: Town) -> None:
+def test_unknown_outcome_says_whom_to_ask(page: Page, town: Town) -> None:
     number = order_journey(page, town)
     [systems] = (each for each in town.helpers if "city.town.operators" in str(each.args))
     systems.send_signal(signal.SIGSTOP)
@@ -278,7 +278,7 @@ def test_unknown_outcome_says_whom_to_ask(page: "Page", town: Town) -> None:
 
 
 def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
-    browser: "Browser", town: Town, tmp_path: Path
+    browser: Browser, town: Town, tmp_path: Path
 ) -> None:
     portal = town[PORTAL]
     application = portal.client("rent-allowance")
@@ -323,7 +323,7 @@ def test_dead_provider_shows_in_the_metrics_and_never_as_a_success_rate(
             check_accessibility(page)
 
 
-def test_journey_is_completed_after_an_outage_of_the_portals_node(page: "Page", town: Town) -> None:
+def test_journey_is_completed_after_an_outage_of_the_portals_node(page: Page, town: Town) -> None:
     number = order_journey(page, town)
     with killed(town, PORTAL):
         press(page, "Ask again")

@@ -46,7 +46,7 @@ def dump_portal_database(town: Town) -> str:
         return "\n".join(database.iterdump())
 
 
-def sign_in(browser: "Browser", town: Town, card: str) -> "Page":
+def sign_in(browser: Browser, town: Town, card: str) -> Page:
     context = browser.new_context(
         base_url=town.app,
         locale="en-GB",
@@ -66,37 +66,37 @@ def person(town: Town) -> str:
 
 
 @pytest.fixture
-def page(browser: "Browser", town: Town, person: str) -> Iterator["Page"]:
+def page(browser: Browser, town: Town, person: str) -> Iterator[Page]:
     page = sign_in(browser, town, person)
     yield page
     page.context.close()
 
 
 @pytest.fixture
-def desk(browser: "Browser", town: Town) -> Iterator["Page"]:
+def desk(browser: Browser, town: Town) -> Iterator[Page]:
     page = sign_in(browser, town, DESK_PASSWORD)
     yield page
     page.context.close()
 
 
-def press(page: "Page", name: str) -> None:
+def press(page: Page, name: str) -> None:
     with page.expect_navigation():
         page.get_by_role("button", name=name, exact=True).click()
 
 
-def open_form(page: "Page", service: str = "leisure-pass") -> None:
+def open_form(page: Page, service: str = "leisure-pass") -> None:
     page.goto(f"/services/{service}")
     press(page, "Fill in my form")
 
 
-def give_consent(page: "Page") -> None:
+def give_consent(page: Page) -> None:
     open_form(page)
     page.locator("button[value=agree]").click()
     page.locator("button[name=confirmed]").click()
     expect(page.get_by_role("status")).to_contain_text("Thank you for your consent")
 
 
-def withdraw_consent(page: "Page", town: Town) -> None:
+def withdraw_consent(page: Page, town: Town) -> None:
     tab = page.context.new_page()
     tab.goto(f"{town[PORTAL].url}/my-data/sign-in")
     tab.locator("form[action*='/withdraw'] button").click()
@@ -107,14 +107,14 @@ def withdraw_consent(page: "Page", town: Town) -> None:
     tab.close()
 
 
-def open_review(desk: "Page", page: "Page") -> None:
+def open_review(desk: Page, page: Page) -> None:
     """Open the application that the resident's page shows, as an official."""
     desk.goto("/desk")
     desk.get_by_role("link", name=page.url.rpartition("/")[2]).click()
     desk.get_by_label("Reason").fill("Checked.")
 
 
-def test_corrected_value_is_shown_before_it_decides(page: "Page", town: Town, person: str) -> None:
+def test_corrected_value_is_shown_before_it_decides(page: Page, town: Town, person: str) -> None:
     give_consent(page)
     open_form(page)
     set_income(town, person, HIGH)
@@ -132,7 +132,7 @@ def test_corrected_value_is_shown_before_it_decides(page: "Page", town: Town, pe
     assert list_statuses(town, person) == ["refused", "granted"]
 
 
-def test_draft_keeps_no_values(page: "Page", town: Town, person: str) -> None:
+def test_draft_keeps_no_values(page: Page, town: Town, person: str) -> None:
     open_form(page, "rent-allowance")
     old_tab = page.context.new_page()
     old_tab.goto(page.url)
@@ -144,7 +144,7 @@ def test_draft_keeps_no_values(page: "Page", town: Town, person: str) -> None:
     assert list_statuses(town, person) == ["draft"], "that tab showed the old income"
 
 
-def test_withdrawn_consent_stops_a_draft(page: "Page", town: Town, person: str) -> None:
+def test_withdrawn_consent_stops_a_draft(page: Page, town: Town, person: str) -> None:
     give_consent(page)
     open_form(page)
     withdraw_consent(page, town)
@@ -155,7 +155,7 @@ def test_withdrawn_consent_stops_a_draft(page: "Page", town: Town, person: str) 
     expect(page.get_by_role("status")).to_contain_text("You declined")
 
 
-def test_two_tabs_get_one_benefit(page: "Page", town: Town, person: str) -> None:
+def test_two_tabs_get_one_benefit(page: Page, town: Town, person: str) -> None:
     give_consent(page)
     second, third = page.context.new_page(), page.context.new_page()
     open_form(page)
@@ -172,7 +172,7 @@ def test_two_tabs_get_one_benefit(page: "Page", town: Town, person: str) -> None
     assert find_accessibility_violations(page) == []
 
 
-def test_concurrent_submissions_get_one_benefit(page: "Page", town: Town, person: str) -> None:
+def test_concurrent_submissions_get_one_benefit(page: Page, town: Town, person: str) -> None:
     give_consent(page)
     open_form(page)
     seen = page.locator("[name=seen]").evaluate_all("inputs => inputs.map(each => each.value)")
@@ -194,7 +194,7 @@ def test_concurrent_submissions_get_one_benefit(page: "Page", town: Town, person
 
 
 def test_official_decides_on_current_values(
-    page: "Page", desk: "Page", town: Town, person: str
+    page: Page, desk: Page, town: Town, person: str
 ) -> None:
     set_income(town, person, BORDERLINE)
     give_consent(page)
@@ -217,7 +217,7 @@ def test_official_decides_on_current_values(
     assert list_statuses(town, person) == ["refused"]
 
 
-def test_journey_is_booked_under_the_current_name(page: "Page", town: Town, person: str) -> None:
+def test_journey_is_booked_under_the_current_name(page: Page, town: Town, person: str) -> None:
     def rename(name: str) -> None:
         update = "UPDATE residents SET name = ? WHERE id_number = ?"
         execute(town, "civil-affairs", "residents.db", update, name, person)
@@ -237,7 +237,7 @@ def test_journey_is_booked_under_the_current_name(page: "Page", town: Town, pers
     assert "Ada After" in stored and "Ada Before" not in stored
 
 
-def test_revoked_grant_stops_a_draft(page: "Page", town: Town, person: str) -> None:
+def test_revoked_grant_stops_a_draft(page: Page, town: Town, person: str) -> None:
     open_form(page, "student-card")
     steward = town["education"].client("steward")
     [grant] = (

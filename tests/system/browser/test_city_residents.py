@@ -32,18 +32,18 @@ USER_CONTENT = f"Example City {REGISTERS} {NODES} {HOSTED_DEPARTMENTS} {ROLES} {
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator["Browser"]:
+def browser() -> Iterator[Browser]:
     with chromium(**LIKE_A_PHONE) as instance:
         yield instance
 
 
-def open_phone(browser: "Browser", language: str, url: str) -> "Page":
+def open_phone(browser: Browser, language: str, url: str) -> Page:
     page = browser.new_page(locale=language, viewport={"width": 390, "height": 844}, has_touch=True)
     page.goto(url)
     return page
 
 
-def sign_in_as_dpo(browser: "Browser", language: str, town: Town, department: str) -> "Page":
+def sign_in_as_dpo(browser: Browser, language: str, town: Town, department: str) -> Page:
     page = open_phone(browser, language, f"{town[department].url}/console/data-protection")
     page.locator("input[type=password]").fill(town[department].tokens["dpo"])
     page.keyboard.press("Enter")
@@ -51,13 +51,13 @@ def sign_in_as_dpo(browser: "Browser", language: str, town: Town, department: st
     return page
 
 
-def check_page(page: "Page", language: str) -> None:
+def check_page(page: Page, language: str) -> None:
     assert find_accessibility_violations(page) == [], page.url
     if language != "en-GB":
         assert find_untranslated(page, USER_CONTENT) == [], page.url
 
 
-def apply_for_allowance(page: "Page", town: Town) -> None:
+def apply_for_allowance(page: Page, town: Town) -> None:
     page.goto(f"{town.app}/services/rent-allowance")
     page.locator("main button.first").click()
     page.locator(".facts").wait_for()
@@ -77,7 +77,7 @@ def apply_for_allowance(page: "Page", town: Town) -> None:
     ids=["English", "Chinese"],
 )
 def test_wrong_income_leads_to_its_holder_who_finds_both_recipients(
-    browser: "Browser", town: Town, language: str, person: str, wrong: str
+    browser: Browser, town: Town, language: str, person: str, wrong: str
 ) -> None:
     town.check_housing_eligibility(person)
     phone = open_phone(browser, language, town.app)
@@ -114,7 +114,7 @@ def test_wrong_income_leads_to_its_holder_who_finds_both_recipients(
 
 
 def test_lookup_by_plate_appears_in_the_log_of_the_owner_alone(
-    browser: "Browser", town: Town
+    browser: Browser, town: Town
 ) -> None:
     steward = town[PORTAL].client("steward")
 
@@ -133,7 +133,7 @@ def test_lookup_by_plate_appears_in_the_log_of_the_owner_alone(
         assert ("Vehicle tax" in page.locator("main").inner_text()) == (person == owner)
 
 
-def open_consent_tabs(browser: "Browser", town: Town, person: str, count: int) -> list["Page"]:
+def open_consent_tabs(browser: Browser, town: Town, person: str, count: int) -> list[Page]:
     """Apply for the leisure pass in several tabs, each of which then asks for consent."""
     context = browser.new_context(locale="en-GB")
     context.request.post(f"{town.app}/sign-in", form={"card": person})
@@ -145,7 +145,7 @@ def open_consent_tabs(browser: "Browser", town: Town, person: str, count: int) -
     return tabs
 
 
-def decide(tab: "Page", decision: str, message: str) -> None:
+def decide(tab: Page, decision: str, message: str) -> None:
     tab.get_by_role("button", name=decision).click()
     tab.get_by_role("button", name="Confirm").click()
     expect(tab.get_by_role("status")).to_contain_text(message)
@@ -163,7 +163,7 @@ def is_income_released(town: Town, person: str) -> bool:
     return True
 
 
-def test_last_decision_about_a_consent_is_in_force(browser: "Browser", town: Town) -> None:
+def test_last_decision_about_a_consent_is_in_force(browser: Browser, town: Town) -> None:
     person = "SYN-000020"
     first, second, third = open_consent_tabs(browser, town, person, 3)
     decide(first, "Agree", "Thank you for your consent")
@@ -186,7 +186,7 @@ def test_last_decision_about_a_consent_is_in_force(browser: "Browser", town: Tow
     assert not is_income_released(town, person)
 
 
-def test_consent_is_requested_in_chinese(browser: "Browser", town: Town) -> None:
+def test_consent_is_requested_in_chinese(browser: Browser, town: Town) -> None:
     [tab] = open_consent_tabs(browser, town, "SYN-000022", 1)
     tab.get_by_role("link", name="简体中文").click()
     expect(tab.locator(".facts")).to_contain_text("收入")
@@ -194,9 +194,7 @@ def test_consent_is_requested_in_chinese(browser: "Browser", town: Town) -> None
     assert tab.get_by_role("link", name="返回办事门户").get_attribute("href") == town.app
 
 
-def test_withdrawal_on_an_outdated_page_ends_a_newer_consent(
-    browser: "Browser", town: Town
-) -> None:
+def test_withdrawal_on_an_outdated_page_ends_a_newer_consent(browser: Browser, town: Town) -> None:
     person = "SYN-000021"
     outdated, declining, agreeing = open_consent_tabs(browser, town, person, 3)
     decide(outdated, "Agree", "Thank you for your consent")
@@ -210,20 +208,20 @@ def test_withdrawal_on_an_outdated_page_ends_a_newer_consent(
     assert not is_income_released(town, person)
 
 
-def sign_in_to_portal(page: "Page", person: str) -> None:
+def sign_in_to_portal(page: Page, person: str) -> None:
     page.locator("[name=card]").fill(person)
     page.keyboard.press("Enter")
     page.locator("form[action='/sign-out']").wait_for()
 
 
-def open_my_data(page: "Page", person: str) -> None:
+def open_my_data(page: Page, person: str) -> None:
     page.get_by_role("link", name="See who used my data").click()
     page.get_by_role("link", name="Sign in").click()
     expect(page.locator("#searched")).to_contain_text(person)
 
 
 def test_signing_out_of_the_portal_leaves_nothing_on_a_shared_phone(
-    browser: "Browser", town: Town
+    browser: Browser, town: Town
 ) -> None:
     first, second = "SYN-000027", "SYN-000028"
     phone = browser.new_context(locale="en-GB").new_page()
@@ -253,7 +251,7 @@ def test_signing_out_of_the_portal_leaves_nothing_on_a_shared_phone(
 
 
 def test_signing_in_as_another_person_ends_the_pages_of_the_first(
-    browser: "Browser", town: Town
+    browser: Browser, town: Town
 ) -> None:
     first, second = "SYN-000029", "SYN-000030"
     context = browser.new_context(locale="en-GB", base_url=town.app)

@@ -47,13 +47,13 @@ class Consoles:
     """Three running departments and a browser."""
 
     port: int
-    browser: "Browser"
+    browser: Browser
 
     def url(self, department: str) -> str:
         place = {"service-desk": 0, "registry": 4, "tax-office": 5}[department]
         return f"http://127.0.0.1:{self.port + place}"
 
-    def person(self, department: str, role: str = "steward", **options: Any) -> "Page":
+    def person(self, department: str, role: str = "steward", **options: Any) -> Page:
         token = f"cct_dev-{department}-{role}"
         return open_session(self.browser, self.url(department), token, **options).new_page()
 
@@ -83,14 +83,14 @@ def consoles(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consoles]:
         yield Consoles(int(made.url.rpartition(":")[2]), browser)
 
 
-def submit_decision(page: "Page", decision: str, text: str = "") -> None:
+def submit_decision(page: Page, decision: str, text: str = "") -> None:
     page.get_by_role("radio", name=decision, exact=True).check()
     if text:
         page.locator("textarea:visible").fill(text)
     page.get_by_role("button", name=re.compile("Sign the (decision|reply)")).click()
 
 
-def read_summary(page: "Page") -> tuple[str, str]:
+def read_summary(page: Page) -> tuple[str, str]:
     """Return the title of a grant's page with its tags, and the grant's fields."""
     fields = page.locator("dt:text-is('Fields') + dd").evaluate(
         "dd => (dd.querySelector('summary')?.nextSibling ?? dd.firstChild).data.trim()"
@@ -98,7 +98,7 @@ def read_summary(page: "Page") -> tuple[str, str]:
     return page.locator("h1").inner_text(), fields
 
 
-def decide(page: "Page", decision: str, text: str = "") -> None:
+def decide(page: Page, decision: str, text: str = "") -> None:
     submit_decision(page, decision, text)
     confirm(page)
 
@@ -181,7 +181,7 @@ def test_first_screen_of_a_grant_has_its_overview_and_actions(consoles: Consoles
                 assert text.count("field 69") == (2 if is_deciding else 1), status
 
 
-def has_status(page: "Page", url: str, label: str) -> bool:
+def has_status(page: Page, url: str, label: str) -> bool:
     page.goto(url)
     return page.locator("h1 .tag").all_text_contents()[:1] == [label]
 

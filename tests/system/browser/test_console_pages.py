@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 
-def test_delegate_votes_on_proposal(browser: "Browser", node: DevConsortium) -> None:
+def test_delegate_votes_on_proposal(browser: Browser, node: DevConsortium) -> None:
     page = open_signed_in(browser, node, "delegate", java_script_enabled=False)
     others = node.token.replace("steward", "delegate")
     made = page.request.post(
@@ -47,7 +47,7 @@ def test_delegate_votes_on_proposal(browser: "Browser", node: DevConsortium) -> 
     expect(late.get_by_role("alert")).to_contain_text("Your vote was not counted.")
 
 
-def test_failed_exchange_lookup_preserves_input(browser: "Browser", node: DevConsortium) -> None:
+def test_failed_exchange_lookup_preserves_input(browser: Browser, node: DevConsortium) -> None:
     page = open_signed_in(browser, node, "steward", java_script_enabled=False)
     page.goto("/console/exchange")
     page.get_by_label("Case number").fill(" ")
@@ -64,14 +64,14 @@ def test_failed_exchange_lookup_preserves_input(browser: "Browser", node: DevCon
     assert page.get_by_label("Case number").input_value() == "c0" * 32
 
 
-def test_not_found_page_is_translated(browser: "Browser", node: DevConsortium) -> None:
+def test_not_found_page_is_translated(browser: Browser, node: DevConsortium) -> None:
     page = open_signed_in(browser, node, "steward")
     page.goto("/console/nowhere?lang=zh-Hans")
     assert "Not Found" not in page.locator("main").inner_text()
 
 
 def test_language_switch_keeps_the_page_and_selects_titles(
-    browser: "Browser", node: DevConsortium
+    browser: Browser, node: DevConsortium
 ) -> None:
     page = open_signed_in(browser, node, "steward", java_script_enabled=False)
     page.goto("/console/catalogue?q=residents")
@@ -84,14 +84,14 @@ def test_language_switch_keeps_the_page_and_selects_titles(
 
 
 def test_access_log_shows_served_and_denied_consumers(
-    browser: "Browser", node: DevConsortium
+    browser: Browser, node: DevConsortium
 ) -> None:
     page = open_signed_in(browser, node, "auditor", java_script_enabled=False)
     page.goto("/console/access-log")
     expect(page.locator(".lead")).to_contain_text("accessed your data")
 
 
-def test_marks_are_kept_but_reorder_nothing(browser: "Browser", node: DevConsortium) -> None:
+def test_marks_are_kept_but_reorder_nothing(browser: Browser, node: DevConsortium) -> None:
     page = open_signed_in(browser, node, "delegate")
     reason = "نامه\u200cها, from \u200f10 \u200f20"
     action = {"action": "change-setting", "name": "voters-max", "value": 9}

@@ -36,7 +36,7 @@ def mirror(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("language", FIRST_PAGE)
 def test_first_printed_page_has_exports_searches_and_emergencies(
-    browser: "Browser", mirror: Path, tmp_path: Path, language: str
+    browser: Browser, mirror: Path, tmp_path: Path, language: str
 ) -> None:
     needs_tool("pdftotext")
     path = tmp_path / "report.html"

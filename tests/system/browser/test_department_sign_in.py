@@ -26,10 +26,10 @@ class Office:
 
     url: str
     folder: Path
-    browser: "Browser"
+    browser: Browser
     person: ProviderUser
 
-    def open(self, path: str) -> "Page":
+    def open(self, path: str) -> Page:
         page = self.browser.new_context(base_url=self.url, locale="en-GB").new_page()
         page.goto(path)
         return page
@@ -58,7 +58,7 @@ def office(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
             made.close()
 
 
-def sign_in(page: "Page") -> None:
+def sign_in(page: Page) -> None:
     page.get_by_role("link", name="Sign in").click()
     page.get_by_role("button", name="I am Lin Gao").click()
     page.get_by_role("button", name="Sign out").wait_for()

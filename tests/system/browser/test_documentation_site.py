@@ -34,7 +34,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def page(browser: "Browser", site: Path) -> Iterator["Page"]:
+def page(browser: Browser, site: Path) -> Iterator[Page]:
     with browser.new_context(base_url="http://docs.test") as context:
         context.route(
             "http://docs.test/**",
@@ -45,7 +45,7 @@ def page(browser: "Browser", site: Path) -> Iterator["Page"]:
         yield home
 
 
-def test_site_has_four_sections(page: "Page") -> None:
+def test_site_has_four_sections(page: Page) -> None:
     expect(page.get_by_label("Tabs").get_by_role("link")).to_have_text(SECTIONS)
 
 
@@ -85,7 +85,7 @@ def test_navigation_and_search_omit_only_decision_records_and_format_fields(site
         ("审计", "从数据集到审计"),
     ],
 )
-def test_search_finds_the_guide_first(page: "Page", query: str, title: str) -> None:
+def test_search_finds_the_guide_first(page: Page, query: str, title: str) -> None:
     page.get_by_role("button", name="Search").first.click()
     page.get_by_role("combobox", name="Search").fill(query)
     expect(page.get_by_role("option").first.locator("li").last).to_have_text(title)

@@ -34,7 +34,7 @@ SCREENS = {"en": ((1440, "dark"), (390, "light")), "zh-Hans": ((1440, "light"), 
 
 
 @pytest.fixture(scope="module")
-def city(browser: "Browser", tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCity]:
+def city(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCity]:
     with run_city(tmp_path_factory.mktemp("city"), browser) as made:
         yield made
 

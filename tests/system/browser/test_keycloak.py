@@ -54,9 +54,9 @@ class Site:
 
     url: str
     terminal: Terminal
-    browser: "Browser"
+    browser: Browser
 
-    def open(self, path: str) -> "Page":
+    def open(self, path: str) -> Page:
         context = self.browser.new_context(
             base_url=self.url, locale="en-GB", ignore_https_errors=True
         )
@@ -156,7 +156,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield Site(proxy.url, terminal, browser)
 
 
-def sign_in(page: "Page", username: str) -> None:
+def sign_in(page: Page, username: str) -> None:
     page.get_by_role("link", name="Sign in").click()
     page.locator("#username").fill(username)
     page.locator("#password").fill(PASSWORD)
@@ -164,7 +164,7 @@ def sign_in(page: "Page", username: str) -> None:
     page.get_by_role("button", name="Sign out").wait_for()
 
 
-def sign_out(page: "Page") -> str:
+def sign_out(page: Page) -> str:
     """Sign out, check that Keycloak's session has ended, and return the ID token's key id."""
     assert "KEYCLOAK_IDENTITY" in {cookie["name"] for cookie in page.context.cookies()}
     with page.expect_request(lambda request: "/logout?" in request.url) as logout:
@@ -203,11 +203,11 @@ def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> Non
     assert httpx2.URL(portal).host != httpx2.URL(site.url).host
     secret = (site.terminal.directory / "portal.secret").read_text().strip()
 
-    def enter_password(page: "Page") -> None:
+    def enter_password(page: Page) -> None:
         page.locator("#password").fill(PASSWORD)
         page.locator("#kc-login").click()
 
-    def open_my_data(page: "Page") -> None:
+    def open_my_data(page: Page) -> None:
         page.get_by_role("link", name="My data").click()
         page.get_by_role("link", name="Sign in").click()
         enter_password(page)

@@ -23,19 +23,19 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LargeCity]:
 
 
 @pytest.fixture(scope="module")
-def shared_page(city: LargeCity, browser: "Browser") -> "Page":
+def shared_page(city: LargeCity, browser: Browser) -> Page:
     return RunningCity(city.cluster, browser, {}).person(PageState("overview", "/console/overview"))
 
 
 @pytest.fixture
-def page(shared_page: "Page") -> "Page":
+def page(shared_page: Page) -> Page:
     """The overview of the last seven days, on a laptop's screen."""
     shared_page.set_viewport_size({"width": 1440, "height": 900})
     shared_page.goto("/console/overview")
     return shared_page
 
 
-def test_dashboard_is_complete_without_scrolling(page: "Page") -> None:
+def test_dashboard_is_complete_without_scrolling(page: Page) -> None:
     for part in (
         "#status",
         "#key-figures",
@@ -52,12 +52,12 @@ def test_dashboard_is_complete_without_scrolling(page: "Page") -> None:
 
 
 @pytest.mark.parametrize("width", [1440, 390])
-def test_46_departments_are_accessible_at_each_screen_size(page: "Page", width: int) -> None:
+def test_46_departments_are_accessible_at_each_screen_size(page: Page, width: int) -> None:
     page.set_viewport_size({"width": width, "height": 900})
     assert find_accessibility_violations(page) == []
 
 
-def test_failing_service_is_named_in_the_status_and_the_diagram(page: "Page") -> None:
+def test_failing_service_is_named_in_the_status_and_the_diagram(page: Page) -> None:
     page.goto("/console/overview?status=all")  # the departments without a node are failing too
     expect(page.locator("#status")).to_contain_text("Properties")
     assert {"Land Registry", "Trade Licences"} <= {
@@ -71,7 +71,7 @@ def test_failing_service_is_named_in_the_status_and_the_diagram(page: "Page") ->
     assert set(providers.locator(".stop a").all_inner_texts()) == shown & failing < shown
 
 
-def test_provider_links_to_what_depends_on_it(page: "Page") -> None:
+def test_provider_links_to_what_depends_on_it(page: Page) -> None:
     page.get_by_role("list", name="Providers").get_by_role("link", name="Civil Affairs").click()
     page.get_by_role("link", name="If its data sources fail").click()
     expect(page.locator("#source-outage tbody tr")).to_have_count(41)

@@ -49,7 +49,7 @@ ROWS = ".accesses tbody tr"
 LINKS = ".accesses a"
 
 
-def open_newest_access(page: "Page") -> None:
+def open_newest_access(page: Page) -> None:
     """Open an access's page. Whether it is in a group depends on the minute in which it fell."""
     for summary in page.locator(".accesses summary").all():
         summary.click()
@@ -61,11 +61,11 @@ class MyDataSite:
     """Three departments, one of which hosts the portal. `person` is the user who signs in."""
 
     cluster: Cluster
-    browser: "Browser"
+    browser: Browser
     person: ProviderUser
     grant_id: str
 
-    def open(self, **options: Any) -> "Page":
+    def open(self, **options: Any) -> Page:
         """Open a new browser context."""
         options |= {"base_url": self.cluster[PORTAL].url, "ignore_https_errors": True}
         return self.browser.new_context(locale="en-GB", **options).new_page()
@@ -232,7 +232,7 @@ def test_times_do_not_depend_on_the_time_zone_of_the_browser(site: MyDataSite) -
 def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> None:
     page = site.open()
 
-    def shorten(route: "Route") -> None:
+    def shorten(route: Route) -> None:
         answer = route.fetch()
         found = json.loads(answer.text())
         found["statement"]["grants"].pop()
@@ -247,7 +247,7 @@ def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> 
 def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> None:
     page = site.open()
 
-    def hide(route: "Route") -> None:
+    def hide(route: Route) -> None:
         response = route.fetch()
         route.fulfill(response=response, body=response.text().replace("data-period=", "title="))
 
@@ -270,7 +270,7 @@ def test_page_must_state_the_scope_of_its_proof(
 ) -> None:
     page = site.open()
 
-    def alter(route: "Route") -> None:
+    def alter(route: Route) -> None:
         response = route.fetch()
         route.fulfill(response=response, body=response.text().replace(old, new))
 
@@ -283,7 +283,7 @@ def test_page_must_state_the_scope_of_its_proof(
 def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> None:
     page = site.open()
 
-    def postdate(route: "Route") -> None:
+    def postdate(route: Route) -> None:
         response = route.fetch()
         body = response.text().replace('data-until="', 'data-until="1')
         route.fulfill(response=response, body=body)
@@ -313,7 +313,7 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
 ) -> None:
     page = site.open()
 
-    def lose(route: "Route") -> None:
+    def lose(route: Route) -> None:
         answer = route.fetch()
         route.fulfill(
             response=answer,

@@ -29,7 +29,7 @@ def exchanges(node: DevConsortium) -> None:
 
 
 @pytest.fixture
-def page(browser: "Browser", node: DevConsortium) -> Iterator["Page"]:
+def page(browser: Browser, node: DevConsortium) -> Iterator[Page]:
     """The overview, once it counts all four requests. The test controls the page's clock."""
     page = open_signed_in(browser, node, "steward")
     page.clock.install()
@@ -47,7 +47,7 @@ def page(browser: "Browser", node: DevConsortium) -> Iterator["Page"]:
     page.context.close()
 
 
-def test_overview_shows_status_figures_and_flows(page: "Page") -> None:
+def test_overview_shows_status_figures_and_flows(page: Page) -> None:
     expect(page.locator("#status")).to_contain_text("No service is failing")
     expect(page.locator("#key-figures .value b").first).to_have_text("3")
     expect(page.locator("#key-figures")).to_contain_text("Failures reported by providers 0")
@@ -57,7 +57,7 @@ def test_overview_shows_status_figures_and_flows(page: "Page") -> None:
     expect(page.locator("#status")).to_contain_text("No failure or emergency here")
 
 
-def test_dashboards_fit_one_screen_and_link_to_their_tables(page: "Page") -> None:
+def test_dashboards_fit_one_screen_and_link_to_their_tables(page: Page) -> None:
     page.set_viewport_size({"width": 1440, "height": 900})
     for path in ("", "/departments/registry", "/datasets/registry/residents"):
         page.goto(f"/console/overview{path}")
@@ -72,7 +72,7 @@ def test_dashboards_fit_one_screen_and_link_to_their_tables(page: "Page") -> Non
             page.get_by_role("link", name="Download CSV").click()
 
 
-def test_open_page_updates_its_status_or_says_that_it_cannot(page: "Page") -> None:
+def test_open_page_updates_its_status_or_says_that_it_cannot(page: Page) -> None:
     page.locator("#status").evaluate("status => status.replaceChildren('out of date')")
     page.locator("#tables").evaluate("tables => tables.replaceChildren('out of date')")
     expect(page.get_by_label("Update automatically")).to_be_visible()  # the script has started
@@ -84,12 +84,12 @@ def test_open_page_updates_its_status_or_says_that_it_cannot(page: "Page") -> No
     expect(page.get_by_text("Updating failed")).to_be_visible()
 
 
-def test_page_reloads_without_javascript_only_on_request(page: "Page") -> None:
+def test_page_reloads_without_javascript_only_on_request(page: Page) -> None:
     assert "refresh" not in page.request.get("/console/overview").headers
     assert page.request.get("/console/overview?reload=on").headers["refresh"] == "15"
 
 
-def test_open_page_sends_no_request_while_one_is_pending(page: "Page") -> None:
+def test_open_page_sends_no_request_while_one_is_pending(page: Page) -> None:
     expect(page.get_by_label("Update automatically")).to_be_visible()  # the script has started
     page.evaluate("() => { window.sent = 0; window.fetch = () => new Promise(() => sent++); }")
     page.clock.run_for(30_000)

@@ -45,14 +45,14 @@ def proofs(node: DevConsortium) -> dict[str, bytes]:
         }
 
 
-def drop(page: "Page", proof: bytes) -> None:
+def drop(page: Page, proof: bytes) -> None:
     page.locator("#file").set_input_files(
         {"name": "proof.json", "mimeType": "application/json", "buffer": proof}
     )
 
 
 def test_proofs_are_verified_locally_without_upload(
-    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes], tmp_path: Path
+    browser: Browser, node: DevConsortium, proofs: dict[str, bytes], tmp_path: Path
 ) -> None:
     page = open_anonymous(browser, node)
     sent: list[str] = []
@@ -82,7 +82,7 @@ def test_proofs_are_verified_locally_without_upload(
 
 
 def test_newer_proof_is_neither_valid_nor_invalid(
-    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+    browser: Browser, node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
     newer = proofs["within its validity period"].replace(b"concordat/proof/1", b"concordat/proof/2")
     page = open_anonymous(browser, node)
@@ -98,7 +98,7 @@ def test_newer_proof_is_neither_valid_nor_invalid(
 
 
 def test_bundle_is_described_and_its_separate_content_is_checked(
-    browser: "Browser", node: DevConsortium, tmp_path: Path
+    browser: Browser, node: DevConsortium, tmp_path: Path
 ) -> None:
     bundle, other = tmp_path / "bundle.json", tmp_path / "other.csv"
     with Client(node.url, APP_TOKEN) as client:
@@ -120,7 +120,7 @@ def test_bundle_is_described_and_its_separate_content_is_checked(
 
 
 def test_page_says_whether_the_consumer_signed_the_request(
-    browser: "Browser", node: DevConsortium
+    browser: Browser, node: DevConsortium
 ) -> None:
     ledger = BundleLedger(Branch(InMemoryConsortium(("civil-affairs", "health", "housing"), 3)))
     ledger.add_key("housing", host="civil-affairs")
@@ -144,7 +144,7 @@ def test_page_says_whether_the_consumer_signed_the_request(
 
 @pytest.mark.parametrize(("locale", "column"), [("en-GB", 1), ("zh-CN", 2)])
 def test_page_states_a_grants_request_and_claims_no_permission(
-    browser: "Browser", node: DevConsortium, locale: str, column: int
+    browser: Browser, node: DevConsortium, locale: str, column: int
 ) -> None:
     page, genesis = open_anonymous(browser, node, locale=locale), CONSORTIUM.genesis_file.to_json()
     page.route("**/genesis.json", lambda route: route.fulfill(body=genesis))
@@ -173,7 +173,7 @@ def test_page_states_a_grants_request_and_claims_no_permission(
         assert not re.search(PERMISSION, page.locator("#result").inner_text()), situation
 
 
-def test_page_shows_cli_command_without_javascript(browser: "Browser", node: DevConsortium) -> None:
+def test_page_shows_cli_command_without_javascript(browser: Browser, node: DevConsortium) -> None:
     page = open_anonymous(browser, node, java_script_enabled=False)
     page.goto("/verify")
     expect(page.get_by_text("concordat audit check proof.json")).to_be_visible()
@@ -181,7 +181,7 @@ def test_page_shows_cli_command_without_javascript(browser: "Browser", node: Dev
 
 
 def test_seal_is_filled_only_for_proven_facts(
-    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+    browser: Browser, node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
     page = open_signed_in(browser, node, "steward")
     page.goto("/console/exchange")
@@ -210,7 +210,7 @@ def test_seal_is_filled_only_for_proven_facts(
 
 
 def test_seal_rejects_proof_of_another_exchange(
-    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+    browser: Browser, node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
     with Client(node.url, node.token, genesis=node.genesis) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="P-3", query=ADA)
@@ -224,7 +224,7 @@ def test_seal_rejects_proof_of_another_exchange(
 
 
 def test_seal_opened_early_updates_after_verification(
-    browser: "Browser", node: DevConsortium
+    browser: Browser, node: DevConsortium
 ) -> None:
     page = open_signed_in(browser, node, "auditor")
     held: list[Route] = []
@@ -242,12 +242,12 @@ def test_seal_opened_early_updates_after_verification(
 
 
 def test_page_confirms_old_proof_with_node_and_never_forged_one(
-    browser: "Browser", node: DevConsortium
+    browser: Browser, node: DevConsortium
 ) -> None:
     attack = build_attack()
     prover = Prover(attack.old.genesis, attack.current)
 
-    def serve_chain(route: "Route") -> None:
+    def serve_chain(route: Route) -> None:
         _, _, tree_size = route.request.url.partition("?tree_size=")
         route.fulfill(body=prover.voters(int(tree_size or 0)))
 
@@ -265,7 +265,7 @@ def test_page_confirms_old_proof_with_node_and_never_forged_one(
 
 
 def test_record_page_is_verified_only_with_its_own_proof(
-    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
+    browser: Browser, node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
     page = open_signed_in(browser, node, "auditor")
     other_proof = proofs["recorded this on the ledger"]

@@ -80,7 +80,7 @@ class Site:
         assert isinstance(request, Coroutine)
         return asyncio.run_coroutine_threadsafe(request, self.loop).result()
 
-    def serve(self, route: "Route") -> None:
+    def serve(self, route: Route) -> None:
         response = self.get(route.request.url.removeprefix(ORIGIN))
         content_type = response.headers["content-type"]
         route.fulfill(status=response.status_code, content_type=content_type, body=response.content)
@@ -123,7 +123,7 @@ async def build_history(pair: Pair) -> dict[str, bytes]:
 
 
 @pytest.fixture(scope="module")
-def site(browser: "Browser", tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     ready: Future[Any] = Future()
     finished: Future[None] = Future()
 
@@ -154,14 +154,14 @@ def edited_store(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def page(browser: "Browser", site: Site) -> Iterator["Page"]:
+def page(browser: Browser, site: Site) -> Iterator[Page]:
     """A window in which every seal is in view."""
     with browser.new_context(base_url=ORIGIN, viewport={"width": 1100, "height": 4000}) as context:
         context.route("**/*", site.serve)
         yield context.new_page()
 
 
-def read_states(page: "Page") -> list[str]:
+def read_states(page: Page) -> list[str]:
     page.locator("details:has(.seal)").evaluate_all("all => all.forEach(each => each.open = true)")
     page.wait_for_function("!document.querySelector('button[data-proof]:not([data-state])')")
     return list(
@@ -169,7 +169,7 @@ def read_states(page: "Page") -> list[str]:
     )
 
 
-def expect_failure(page: "Page") -> None:
+def expect_failure(page: Page) -> None:
     expect(page.get_by_text("Verification failed").first).to_be_visible()
     read_states(page)
     assert not re.search("JavaScript|Verifying", page.locator("main").inner_text())
@@ -185,7 +185,7 @@ def test_every_template_with_a_seal_is_covered() -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_page_is_verified_until_its_source_is_edited(site: Site, page: "Page", name: str) -> None:
+def test_page_is_verified_until_its_source_is_edited(site: Site, page: Page, name: str) -> None:
     page.goto(site.path(name))
     assert set(read_states(page)) == {"valid"}
     text = PAGES[name][2]
@@ -218,9 +218,7 @@ def edit_each_term(site: Site, name: str) -> Iterator[dict[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("name", ["grant", "partial approval"])
-def test_each_edited_term_fails_even_with_genuine_proofs(
-    site: Site, page: "Page", name: str
-) -> None:
+def test_each_edited_term_fails_even_with_genuine_proofs(site: Site, page: Page, name: str) -> None:
     frames = []
     for edits in [*edit_each_term(site, name), {}]:
         site.edits = edits
@@ -239,7 +237,7 @@ def test_each_edited_term_fails_even_with_genuine_proofs(
 
 
 @pytest.mark.parametrize("name", ["request", "approval", "grant"])
-def test_another_genuine_grant_cannot_be_substituted(site: Site, page: "Page", name: str) -> None:
+def test_another_genuine_grant_cannot_be_substituted(site: Site, page: Page, name: str) -> None:
     keys = [
         store_keys.state_key(grant_key(each)) if name == "grant" else store_keys.record_key(each)
         for each in (site.ids["grant"], site.pair.grant_id)
@@ -271,7 +269,7 @@ def test_edited_titles_are_marked_as_unverified(site: Site, name: str) -> None:
 @pytest.mark.parametrize(
     ("url", "status"), [("**/proof", None), ("**/proof", 500), ("**/voters.json", 502)]
 )
-def test_missing_proof_is_a_failure(site: Site, page: "Page", url: str, status: int | None) -> None:
+def test_missing_proof_is_a_failure(site: Site, page: Page, url: str, status: int | None) -> None:
     page.route(
         url, lambda route: route.fulfill(status=status, body="{}") if status else route.abort()
     )
@@ -280,7 +278,7 @@ def test_missing_proof_is_a_failure(site: Site, page: "Page", url: str, status: 
 
 
 def test_my_data_verifies_folded_accesses_and_the_terms_of_a_notice(
-    page: "Page", tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files: dict[str, str] = {}
 
@@ -300,7 +298,7 @@ def test_my_data_verifies_folded_accesses_and_the_terms_of_a_notice(
             for path in (proof, "/verify/genesis.json", "/verify/voters.json"):
                 files[path] = (await client.get(path)).text
 
-    def replay(route: "Route") -> None:
+    def replay(route: Route) -> None:
         route.fulfill(body=files[route.request.url.removeprefix(ORIGIN)], content_type="text/html")
 
     monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)

@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from typing import TypeVar
 
 import httpx2
 from city.journeys import HOTEL, OPERATORS
@@ -20,8 +19,6 @@ from node.web.statistics.updater import DATABASE_FILE
 from system.example_city.audited_city import HOUSING_LOOKUPS, AuditedCity
 
 WAIT_S = 120
-
-Value = TypeVar("Value")
 
 
 def count_requests(city: AuditedCity) -> Counter[str]:
@@ -77,7 +74,7 @@ def open_console(town: Town, department: str) -> Iterator[Callable[[str], str]]:
         yield read
 
 
-def wait_for(read: Callable[[], Value], condition: Callable[[Value], bool]) -> Value:
+def wait_for[Value](read: Callable[[], Value], condition: Callable[[Value], bool]) -> Value:
     """Poll until a value meets a condition, and return it."""
     deadline_s = time.monotonic() + WAIT_S
     while not condition(value := read()):

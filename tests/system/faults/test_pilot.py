@@ -136,7 +136,7 @@ def share_and_revoke(population: Machine, housing: Machine, tokens: dict[str, st
     assert denied.returncode == 3 and "revoked" in denied.stderr and "Hill" not in denied.stdout
 
 
-def open_receipt(page: "Page") -> None:
+def open_receipt(page: Page) -> None:
     row = page.get_by_role("row").filter(has_text="Received")
     wait_for(lambda: page.reload() and row.count() == 1, "the acknowledgement")
     row.locator('a[href*="/ledger/"]').first.click()

@@ -24,7 +24,7 @@ class Condition:
         """Render the condition in Cedar."""
         return CEDAR[self.attribute].format(self.value)
 
-    def matches(self, inputs: "PolicyInput") -> bool:
+    def matches(self, inputs: PolicyInput) -> bool:
         """Return whether the request satisfies the condition."""
         return PREDICATES[self.attribute](inputs, self.value)
 

@@ -126,7 +126,6 @@ def test_text_is_nfc_over_unicode_14_without_controls(text: str, fault: str | No
 
 
 def test_ranges_added_after_unicode_14_have_exact_bounds() -> None:
-    # Unassigned in Python 3.11. In later versions only this check rejects them.
     for first, last in _ASSIGNED_SINCE:
         assert _is_later_than_14(first) and _is_later_than_14(last)
         assert not _is_later_than_14(first - 1) and not _is_later_than_14(last + 1)

@@ -175,7 +175,7 @@ class ExportJobs:
         if job.response is not None:
             job.response.close()
 
-    async def read(self, job: ExportJob, span: range) -> AsyncGenerator[bytes, None]:
+    async def read(self, job: ExportJob, span: range) -> AsyncGenerator[bytes]:
         """Yield a ready job's bytes at the offsets in `span`, for as long as its grant is valid.
 
         Yields at least once, and at most `FILE_CHUNK_BYTES` at a time.

@@ -256,7 +256,7 @@ class IdempotencyStore:
         try:
             cipher = self._scopes.get_cipher(Scope.from_bytes(key[1:]))
             return None if stored is None or cipher is None else cipher.decrypt(key, stored)
-        except (StoreCorrupt, Unavailable):
+        except StoreCorrupt, Unavailable:
             return None
 
 

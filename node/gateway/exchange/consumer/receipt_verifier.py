@@ -232,7 +232,7 @@ def _has_leaves(
                 proof=hashes_of(leaf.path),
                 root=receipt.subjects_root,
             )
-        except (Malformed, ProofMismatch):
+        except Malformed, ProofMismatch:
             return False
     return True
 

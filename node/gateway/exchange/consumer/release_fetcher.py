@@ -84,9 +84,7 @@ class IncomingTransfer:
         self._progress = progress
         self._header_bytes = b""
 
-    async def receive(
-        self, chunks: AsyncGenerator[bytes, None], on_progress: Callable[[], None]
-    ) -> None:
+    async def receive(self, chunks: AsyncGenerator[bytes], on_progress: Callable[[], None]) -> None:
         """Receive the header and any chunks over one connection.
 
         Args:
@@ -277,7 +275,7 @@ class ReleaseFetcher:
                 delay_s_max = attempt.idle_timeout_s / (1.5 * RESUMPTIONS_MAX)
                 await asyncio.sleep(min(RESUME_DELAY_S * 2 ** (failures - 1), delay_s_max))
 
-    def _call(self, attempt: Attempt, is_resumption: bool) -> AsyncGenerator[bytes, None]:
+    def _call(self, attempt: Attempt, is_resumption: bool) -> AsyncGenerator[bytes]:
         kind, request, transfer = attempt.kind, attempt.request, attempt.transfer
         if is_resumption:
             resume = Resume(request.exchange_id, transfer.result.count)

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -129,9 +129,6 @@ class _PreparedEntry(msgspec.Struct, frozen=True, gc=False):
     item: Receipt | Acknowledgement
     terms: ReceiptTerms | None = None
     on_accepted: Callable[[], None] = lambda: None
-
-
-_Entry = TypeVar("_Entry", StreamEntry, _PreparedEntry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -753,6 +750,8 @@ def _amounts(entry: _PreparedEntry) -> tuple[int, int]:
     return (item.rows, item.size_bytes) if isinstance(item, Receipt) else (0, 0)
 
 
-def _group_by_grant(entries: Sequence[_Entry]) -> dict[bytes, list[_Entry]]:
+def _group_by_grant[Entry: (StreamEntry, _PreparedEntry)](
+    entries: Sequence[Entry],
+) -> dict[bytes, list[Entry]]:
     """Group entries that are sorted by grant."""
     return {key: list(part) for key, part in groupby(entries, attrgetter("grant_id"))}

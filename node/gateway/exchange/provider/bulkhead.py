@@ -26,7 +26,7 @@ from contextlib import asynccontextmanager
 from contextvars import copy_context
 from dataclasses import dataclass
 from statistics import median_low
-from typing import Literal, TypeVar
+from typing import Literal
 
 from node.gateway.sources.base import CONCURRENCY_MAX
 from node.replication.runtime.metrics import Metrics
@@ -68,8 +68,6 @@ SAFETY_FACTOR = 1.5
 
 Workload = Literal["short", "long", "export"]
 """A lookup or call, a search, or an export. Only the duration of the first reflects the load."""
-
-Result = TypeVar("Result")
 
 
 class SourceOverloaded(Exception):
@@ -242,7 +240,7 @@ class Slot:
         self._executor = executor
         self._is_held = True
 
-    def run(self, work: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run[Result](self, work: Callable[[], Result]) -> asyncio.Future[Result]:
         """Start `work` in a thread, and free the slot when it ends. Call this at most once.
 
         Neither cancelling the future nor leaving the slot's context stops `work`.

@@ -160,7 +160,7 @@ class CallReceiver:
                     dedicated=needs_dedicated_connection(size_bytes),
                 )
                 return await read_response(chunks, size_bytes)
-        except (RpcError, PeerUnavailable, TimeoutError):
+        except RpcError, PeerUnavailable, TimeoutError:
             detail = "the provider could not fetch the request body from the consumer's node"
             raise RpcError("release-interrupted", detail) from None
 

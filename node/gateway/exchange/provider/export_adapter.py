@@ -90,7 +90,7 @@ class ExportAdapter(Adapter):
                 if next(rows, None) is None:
                     return ()
             finding = "are missing from this export"
-        except (QueryRefused, SourceDataError, SourceUnavailable):
+        except QueryRefused, SourceDataError, SourceUnavailable:
             finding = "may be missing from this export: the provider could not check for them"
         return (
             f"Rows whose change column ({field.name}) is null {finding}. "

@@ -51,8 +51,8 @@ class Preparation:
         sender: bytes,
         call: CallEnvelope | None,
         deadline_s: float,
-        prepare: Callable[["Preparation"], Coroutine[None, None, ProviderExchange]],
-        on_done: Callable[["Preparation"], None],
+        prepare: Callable[[Preparation], Coroutine[None, None, ProviderExchange]],
+        on_done: Callable[[Preparation], None],
     ) -> None:
         self.request = request
         self.signature = signature

@@ -135,7 +135,7 @@ class QueryAdapter(Adapter):
         row_filter: tuple[Condition, ...],
         query: Query,
         timeout_s: float,
-    ) -> Generator[Row, None, None]:
+    ) -> Generator[Row]:
         return stream_filtered(
             self.source,
             row_filter,

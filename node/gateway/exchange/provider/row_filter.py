@@ -18,7 +18,7 @@ def stream_filtered(
     rows_max: int,
     bytes_max: int,
     timeout_s: float,
-) -> Generator[Row, None, None]:
+) -> Generator[Row]:
     """Yield the rows that match both the row filter and the query, like `Source.stream`.
 
     The source receives the filter as part of the query, so that the limit counts only

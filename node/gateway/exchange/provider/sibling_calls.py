@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
 
 from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.errors import Malformed
@@ -13,8 +12,6 @@ from node.replication.runtime.department_rpc import call_node, list_siblings
 from node.replication.runtime.node import Node
 
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
-
-Message = TypeVar("Message")
 
 
 class Siblings:
@@ -31,7 +28,7 @@ class Siblings:
         assert network is not None, "a running node has a network"
         return frozenset(filter(network.is_responsive, list_siblings(self._node, self._department)))
 
-    async def call(
+    async def call[Message](
         self, node_id: bytes, name: str, request: Format, decoder: Decoder[tuple[Message, ...]]
     ) -> tuple[Message, ...] | None:
         """Return the items of a sibling's response, or None if there is no valid one."""
@@ -48,7 +45,7 @@ class Siblings:
         return None
 
     @asynccontextmanager
-    async def receive(
+    async def receive[Message](
         self, sender: bytes, body: bytes, decoder: Decoder[Message]
     ) -> AsyncIterator[Message]:
         """Parse a sibling's request, for a context that may use the vault. Raises `RpcError`."""

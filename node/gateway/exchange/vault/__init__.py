@@ -98,7 +98,7 @@ def open_vault(
     keys: Path,
     alarms: Alarms,
     measure_fsync: FsyncTimer = nullcontext,
-) -> "Vault":
+) -> Vault:
     """Open or create the node's vault, and write its marker file to the `keys` directory.
 
     Raises:

@@ -111,7 +111,7 @@ class Driver:
                 cursor.execute(select.text, select.parameters)
                 yield cursor
 
-    def copy(self, select: Select) -> Generator[bytes, None, None]:
+    def copy(self, select: Select) -> Generator[bytes]:
         """Like `execute`, but yield the rows as chunks of CSV, which may be empty."""
         raise NotImplementedError
 

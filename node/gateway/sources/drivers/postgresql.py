@@ -171,7 +171,7 @@ class PostgresqlDriver(Driver):
             yield chain.from_iterable(pages)
             commands.execute("ROLLBACK")
 
-    def copy(self, select: Select) -> Generator[bytes, None, None]:
+    def copy(self, select: Select) -> Generator[bytes]:
         """See `Driver.copy`."""
         # Pgpool-II would send COPY alone to a standby, which lacks the transaction's settings. It
         # sends several statements to the primary, and CLOSE fails anywhere else.

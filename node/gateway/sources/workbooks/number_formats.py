@@ -52,7 +52,7 @@ def interpret(number: float, code: str, *, is_1904: bool) -> Cell:
     if kind in ("date", "time", "duration"):
         try:
             return _to_temporal(number, kind, is_1904)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return INVALID_DATE
     if kind == "invisible" and number > 0:
         return _INVISIBLE

@@ -110,7 +110,7 @@ def _parse_intervals(text: str) -> list[Period]:
     times_ms = [int(number) for number in re.split("[-,]", text)]
     if times_ms != sorted(set(times_ms)):
         raise _invalid_filter()
-    return list(map(Period, times_ms[::2], times_ms[1::2]))
+    return list(map(Period, times_ms[::2], times_ms[1::2], strict=False))
 
 
 def _list_exchanges(

@@ -159,7 +159,7 @@ async def _submit(ctx: PageContext, grant: Grant) -> None:
 def _parse_deferral(ctx: PageContext) -> int:
     try:
         until_ms = ctx.translator.midnight_ms(str(ctx.form.get("deferred_until", "")))
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         error = N_("Enter a date as year, month and day, such as 2030-12-31.")
     else:
         if until_ms > ctx.department.node.ledger_clock.now_ms():

@@ -356,7 +356,7 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
         await wait_until_certified(node)
         async with ctx.department.access_logs.service.proof_lock:
             proof = await in_thread(prove)
-    except (NotCertified, Unprovable):
+    except NotCertified, Unprovable:
         raise Problem("busy", "", retry_after_ms=1_000) from None
     return file_response(proof, "application/json", f"consent-{terms.consent_id.hex()[:8]}.json")
 

@@ -222,7 +222,7 @@ def _parse_end(
         return None
     try:
         start_ms, until_ms = translator.midnight_ms(text), translator.midnight_ms(text, after=1)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         field_errors["until"] = translator(
             N_("Enter a date as year, month and day, such as 2030-12-31.")
         )

@@ -100,7 +100,7 @@ async def _load_file(ctx: PageContext, name: str) -> bytes | None:
             )
         uploaded = base64.b64decode(str(ctx.form.get("upload", "")))
         data = uploaded or await read_configured_file(ctx.department, name)
-    except (ValueError, zlib.error, OSError):
+    except ValueError, zlib.error, OSError:
         raise invalid_form({"upload": ctx._(N_("The file cannot be read."))}) from None
     if ctx.submitted and not data:
         raise invalid_form({"upload": ctx._(N_("This field is required."))})

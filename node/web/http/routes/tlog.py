@@ -96,7 +96,7 @@ def _parse_tile_path(department: DepartmentContext, level: int, path: str) -> tu
     try:
         index = parse_index_path(index_path)
         width = int(width_text) if partial else TILE_WIDTH
-    except (Malformed, ValueError):
+    except Malformed, ValueError:
         raise Problem("not-found", f"{path} is not a tile path") from None
     if (partial and str(width) != width_text) or not 0 < width <= TILE_WIDTH - bool(partial):
         raise Problem("not-found", f"{path} is not a tile path")

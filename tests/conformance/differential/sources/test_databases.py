@@ -435,7 +435,7 @@ def build_view(database: Database, column_types: Sequence[ColumnType], shape: st
         try:
             database.run(f"CREATE VIEW trial AS {build_select([pair])}")
             database.run(f"SELECT 1 FROM trial WHERE concat({pair[0]}) = 'a'")
-        except (psycopg.ProgrammingError, pymysql.OperationalError):
+        except psycopg.ProgrammingError, pymysql.OperationalError:
             return False
         finally:
             database.run("DROP VIEW IF EXISTS trial")

@@ -41,7 +41,7 @@ class Snapshot(Branch):
     def __init__(self, branch: Branch) -> None:
         self.__dict__.update(branch.__dict__)
 
-    def snapshot(self) -> "Snapshot":
+    def snapshot(self) -> Snapshot:
         return self
 
     def close(self) -> None:

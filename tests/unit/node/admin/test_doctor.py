@@ -287,7 +287,7 @@ def run_doctor_with_fake_peer(node_dir: Path, department: str, response: bytes) 
             writer.write(encode_format_frame(FrameType.CHUNK, Chunk(number, response)))
             writer.write(encode_format_frame(FrameType.END, StreamEnd(number)))
             await reader.read()
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass  # the client only probed the port
         finally:
             writer.close()

@@ -190,7 +190,7 @@ def partial_query_fails(source: Source, field: SourceField) -> bool:
     try:
         for operator in operators:
             read(source, field, Query((Condition(field, operator, PIVOTS[field.type]),)))
-    except (SourceDataError, QueryRefused):
+    except SourceDataError, QueryRefused:
         return True
     return False
 

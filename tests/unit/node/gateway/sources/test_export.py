@@ -63,7 +63,7 @@ class FakeSource(Source):
     def __init__(self, rows: Iterable[Row] = (), snapshot: Snapshot | None = None) -> None:
         self._rows, self._snapshot = rows, snapshot
 
-    def stream(self, **_: Any) -> Generator[Row, None, None]:
+    def stream(self, **_: Any) -> Generator[Row]:
         yield from self._rows
 
     def open_snapshot(self, **_: Any) -> AbstractContextManager[Snapshot | None]:

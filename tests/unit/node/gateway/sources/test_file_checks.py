@@ -100,23 +100,23 @@ class Edition:
 
     def change(
         self, name: str, convert: Callable[[Any], Any], rows: slice = slice(None)
-    ) -> "Edition":
+    ) -> Edition:
         changed = [list(row) for row in self.rows]
         for row in changed[rows]:
             row[NAMES.index(name)] = convert(row[NAMES.index(name)])
         return replace(self, rows=changed)
 
-    def change_all(self, convert: Callable[[str], str]) -> "Edition":
+    def change_all(self, convert: Callable[[str], str]) -> Edition:
         return replace(self, rows=[[cell and convert(cell) for cell in row] for row in self.rows])
 
-    def reorder(self, order: Sequence[int]) -> "Edition":
+    def reorder(self, order: Sequence[int]) -> Edition:
         headings, rows = (
             [[line[index] for index in order] for line in lines]
             for lines in (self.headings, self.rows)
         )
         return replace(self, headings=headings, rows=rows)
 
-    def replace_bytes(self, old: bytes, new: bytes, count: int = -1) -> "Edition":
+    def replace_bytes(self, old: bytes, new: bytes, count: int = -1) -> Edition:
         return replace(self, edit=lambda content: content.replace(old, new, count))
 
     def install(self, path: Path) -> None:

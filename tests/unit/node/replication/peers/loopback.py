@@ -250,7 +250,7 @@ async def read_until_closed(reader: asyncio.StreamReader) -> list[tuple[FrameTyp
         while True:
             try:
                 frames.append(await read_frame(reader))
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 return frames
 
 

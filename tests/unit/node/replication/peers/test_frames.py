@@ -140,7 +140,7 @@ def test_invalid_hello_is_malformed(hello: list[object]) -> None:
 def test_random_bytes_are_frames_malformed_or_truncated(data: bytes) -> None:
     try:
         found = read_all(data)
-    except (Malformed, asyncio.IncompleteReadError):
+    except Malformed, asyncio.IncompleteReadError:
         return
     assert b"".join(encode_frame(kind, payload) for kind, payload in found) == data
 

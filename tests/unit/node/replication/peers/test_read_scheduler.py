@@ -26,7 +26,7 @@ from node.system.listener import ConnectionSlot, ConnectionTable
 class Connection(asyncio.Protocol):
     """One accepted connection. `other` is the socket at the remote end."""
 
-    def __init__(self, port: "Port", name: str, other: socket.socket, slot: ConnectionSlot):
+    def __init__(self, port: Port, name: str, other: socket.socket, slot: ConnectionSlot):
         self.port, self.name, self.other, self.slot = port, name, other, slot
         self.received = b""
         self.is_lost = False

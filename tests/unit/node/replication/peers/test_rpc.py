@@ -486,7 +486,7 @@ class BrokenWriter:
     """The writer and transport of a broken connection."""
 
     @property
-    def transport(self) -> "BrokenWriter":
+    def transport(self) -> BrokenWriter:
         return self
 
     def is_closing(self) -> bool:

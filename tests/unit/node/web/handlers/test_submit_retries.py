@@ -31,7 +31,7 @@ class _Ledger:
     def now_ms(self) -> int:
         return self.time_ms
 
-    def view(self) -> "_Ledger":
+    def view(self) -> _Ledger:
         return self
 
     def get(self, _: bytes) -> None:

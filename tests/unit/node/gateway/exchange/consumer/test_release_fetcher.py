@@ -19,7 +19,7 @@ def test_full_spool_closes_call_immediately(tmp_path: Path) -> None:
     """Otherwise the call would block its connection and every other exchange on it."""
     ended = []
 
-    async def call() -> AsyncGenerator[bytes, None]:
+    async def call() -> AsyncGenerator[bytes]:
         try:
             hashes = tuple(leaf_hash(chunk) for chunk in CHUNKS)
             yield encode(ReleaseHeader(bytes(32), b"", bytes(32), "text/csv", 16, hashes))

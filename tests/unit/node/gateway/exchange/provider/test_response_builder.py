@@ -267,7 +267,7 @@ def test_every_failed_read_has_receipt(
     mode: str,
     rows: int,
 ) -> None:
-    def stream(**_: Any) -> Generator[Row, None, None]:
+    def stream(**_: Any) -> Generator[Row]:
         yield from [("AX",)] * rows
         raise copy(error)  # its traceback must not outlive the test
 
@@ -323,7 +323,7 @@ def test_source_that_vanishes_after_its_check_has_no_receipt(
 def test_named_person_is_tagged_although_the_vault_fails_after_the_read(
     pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def stream(**options: Any) -> Generator[Row, None, None]:
+    def stream(**options: Any) -> Generator[Row]:
         failing = Mock(side_effect=Unavailable("full", remedy="Free space."))
         monkeypatch.setattr(pipeline._vault.subjects, "tag", failing)
         return type(source).stream(source, **options)
