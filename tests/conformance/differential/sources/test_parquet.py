@@ -94,7 +94,7 @@ def get_declared_fields(source: FileSource) -> tuple[SourceField, ...]:
 def test_each_type_delivers_what_was_written(data: st.DataObject, types: list[str]) -> None:
     rows = data.draw(values.tables(*(COLUMNS[name] for name in types)))
     with open_file(types, rows) as source:
-        check_values(source, get_declared_fields(source), rows)
+        check_values(source, get_declared_fields(source), [map(trim, row) for row in rows])
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_cells_arrive_as_calamine_reads_them(kind: str, is_1904: bool, rows: lis
     with tempfile.TemporaryDirectory() as folder:
         source = open_workbook(Path(folder), content, kind)
         with CalamineWorkbook.from_path(f"{folder}/t.{kind}") as workbook:
-            _, *cells = workbook.get_sheet_by_index(0).to_python()
+            _, *cells = workbook.get_sheet_by_index(0, load_merged_cells=False).to_python()
         types = (str, str, int, float, bool, lambda day: day)
         truth = [
             [

@@ -103,7 +103,10 @@ def test_ledger_text_is_inert(mirror: Path, tmp_path: Path) -> None:
     assert len(sheets) == len(SECTIONS) + 1
     assert all(b"<f>" not in sheet and b'state="frozen"' in sheet for sheet in sheets)
     workbook = CalamineWorkbook.from_path(tmp_path / "report.xlsx")
-    assert workbook.get_sheet_by_name("Denials").to_python()[-1][-2:] == [shown, 10]
+    assert workbook.get_sheet_by_name("Denials", load_merged_cells=False).to_python()[-1][-2:] == [
+        shown,
+        10,
+    ]
 
 
 def test_workbook_has_the_rows_that_the_page_omits(
@@ -114,7 +117,9 @@ def test_workbook_has_the_rows_that_the_page_omits(
     assert len(read_rows(page, "readers")) == 2
     assert "The first 2 of 7 rows" in page.text_content()
     workbook = CalamineWorkbook.from_path(tmp_path / "report.xlsx")
-    headings, *rows = workbook.get_sheet_by_name(SECTIONS["readers"].title).to_python()[-8:]
+    headings, *rows = workbook.get_sheet_by_name(
+        SECTIONS["readers"].title, load_merged_cells=False
+    ).to_python()[-8:]
     assert [row[headings.index("Exchanges")] for row in rows] == [300, 40, 7, 5, 3, 2, 1]
     first = rows[0][headings.index("First exchange")]
     assert isinstance(first, datetime) and first.date() == to_datetime(START_MS).date()
@@ -144,7 +149,7 @@ def test_grants_without_openings_are_reported_as_not_checked(mirror: Path, tmp_p
     count, unchecked = page.xpath("//li[a[@href='#over-broad']]/b/text()")
     assert count != "0" and int(unchecked) > 0
     sheet = CalamineWorkbook.from_path(tmp_path / "report.xlsx").get_sheet_by_name(
-        "Over-broad grants"
+        "Over-broad grants", load_merged_cells=False
     )
     for text in (page.get_element_by_id("over-broad").text_content(), str(sheet.to_python())):
         assert f"Not checked: the fields of {unchecked} of the {unchecked} grants" in text

@@ -67,7 +67,7 @@ def read_figures(page: html.HtmlElement) -> list[str]:
 
 def read_sheet(directory: Path, title: str) -> list[list[Any]]:
     workbook = CalamineWorkbook.from_path(directory / "report.xlsx")
-    return workbook.get_sheet_by_name(title).to_python()
+    return workbook.get_sheet_by_name(title, load_merged_cells=False).to_python()
 
 
 def test_readers_have_a_row_for_each_access_mode(mirror: Path) -> None:
