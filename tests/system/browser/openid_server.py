@@ -21,7 +21,7 @@ from authlib.oauth2.rfc6750 import BearerTokenGenerator
 from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oidc.core import UserInfo
 from authlib.oidc.core.grants import OpenIDCode
-from authlib.oidc.core.models import AuthorizationCodeMixin
+from authlib.oidc.core.models import AuthorizationCodeMixin, AuthorizationSessionMixin
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
@@ -132,6 +132,22 @@ class _Request(OAuth2Request):
         return self._form
 
 
+@dataclass
+class _Session(AuthorizationSessionMixin):
+    """The user, who has always just signed in."""
+
+    person: ProviderUser
+
+    def get_user(self) -> ProviderUser:
+        return self.person
+
+    def get_request_time(self, request: Any) -> float:
+        return time.time() - 1
+
+    def get_interaction_time(self, request: Any, interaction: str) -> float:
+        return time.time()
+
+
 class _Server(AuthorizationServer):
     def __init__(self, issuer: str, redirect_uri: str, person: ProviderUser) -> None:
         super().__init__()
@@ -203,7 +219,7 @@ def _openid(server: _Server) -> OpenIDCode:
         def get_encode_header(self, client: Any) -> dict[str, str]:
             return {"alg": "RS256", "kid": server.key.kid}
 
-        def generate_user_info(self, user: ProviderUser, scope: str) -> UserInfo:
+        def generate_user_info(self, user: ProviderUser, scope: str, claims: Any) -> UserInfo:
             claims = {"sub": user.subject, "name": user.name, "groups": user.groups}
             return UserInfo(claims | user.claims)
 
@@ -232,7 +248,9 @@ class _Handler(BaseHTTPRequestHandler):
         elif path == "/keys":
             self._respond(200, self.server_.person.keys)
         elif path == "/authorize":
-            self.server_.get_consent_grant(_Request(self, {}), self.server_.person)
+            self.server_.get_consent_grant(
+                _Request(self, {}), session=_Session(self.server_.person)
+            )
             name = self.server_.person.name
             form = f"<form method=post><button>I am {name}</button></form>"
             self._respond(200, f"<!doctype html><title>Department</title>{form}")
@@ -250,7 +268,7 @@ class _Handler(BaseHTTPRequestHandler):
         if urlsplit(self.path).path == "/token":
             self._respond(*self.server_.create_token_response(request))
         else:
-            grant = self.server_.get_consent_grant(request, self.server_.person)
+            grant = self.server_.get_consent_grant(request, session=_Session(self.server_.person))
             response = self.server_.create_authorization_response(
                 request, grant_user=self.server_.person, grant=grant
             )
