@@ -680,6 +680,10 @@ def _type_hint(field: SourceField, value: object) -> str:
     return ": write true or false" if field.type == "boolean" else ""
 
 
+_HOUR_24 = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?).24", re.DOTALL)
+"""Python reads 24:00 as the next day, whereas exports and earlier releases refuse it."""
+
+
 def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:
     """Return the canonical form of a field value.
 
@@ -728,6 +732,8 @@ def to_native(field: SourceField, value: str) -> Any:
     if field.type == "date":
         return date.fromisoformat(value)
     timestamp = datetime.fromisoformat(value)
+    if timestamp.hour == 0 and _HOUR_24.match(value):
+        raise ValueError("the hour is 24")
     return timestamp if timestamp.tzinfo is None else timestamp.astimezone(UTC)
 
 
