@@ -20,6 +20,7 @@ from cli.file_source import (
 )
 from cli.output import CommandError, error_console
 from cli.prompts import Prompter
+from common.paths import path_exists
 from ledger.text_files import normalize_text
 from node.config import Config
 from node.gateway.drafting.config_editor import check_name_is_free
@@ -53,7 +54,7 @@ def plan_table(
             url, password = location, _read_password(password_file, prompter)
         else:
             url, password = f"sqlite:///{quote(locate_file(location, config))}", b""
-            if not Path(f"{location.resolve()}-wal").exists():
+            if not path_exists(Path(f"{location.resolve()}-wal")):
                 stack.callback(_remove_wal_files, location)
         settings = {"kind": "sql", "dataset": "database", "url": url, "table": "", **given}
         while True:

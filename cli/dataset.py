@@ -41,6 +41,7 @@ from cli.output import (
 from cli.prompts import Prompter, confirm_on_terminal
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from common.paths import is_regular_file, path_exists
 from contracts.calendars import DAY_MS
 from contracts.catalogue import SourceField
 
@@ -256,9 +257,9 @@ def dataset_propose(
     concordat dataset propose residents -o residents.json
     """
     check_no_password(source)
-    if offer_path is not None and offer_path.exists():
+    if offer_path is not None and path_exists(offer_path):
         raise CommandError(f"{offer_path}: File exists", "Choose another name.")
-    if Path(source).is_file():
+    if is_regular_file(Path(source)):
         token = load_credentials(url, token)
         client = None if token is None or options["dry_run"] else connect(url, token)
         draft = _propose_file(Path(source), client, offer_path, output=output, **options)

@@ -14,6 +14,7 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
+from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.catalogue import Query, SourceField
 from node.config import Config, default_config_path
@@ -172,7 +173,7 @@ class TableSourcePlan(SourcePlan):
     def install(self, client: Client | None) -> Iterator[None]:
         """Also store the password, whose new file stays only if node.toml refers to it."""
         path = self.config.base / self.settings.get("password_file", "")
-        is_new = bool(self.password) and not path.exists()
+        is_new = bool(self.password) and not path_exists(path)
         try:
             with command_errors():
                 if is_new:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from common.files import open_replacement
+from common.paths import is_regular_file, path_exists
 
 
 def choose_mode(path: Path, *, is_public: bool) -> int:
@@ -18,7 +19,7 @@ def choose_mode(path: Path, *, is_public: bool) -> int:
         is_public: Whether it holds only what every member can read on the ledger.
     """
     default = 0o666 if is_public else 0o600
-    mode = path.stat().st_mode & 0o777 if path.exists() else default
+    mode = path.stat().st_mode & 0o777 if path_exists(path) else default
     return mode if is_public or not mode & 0o007 else default
 
 
@@ -34,7 +35,7 @@ def open_output_file(path: Path, *, is_public: bool = False) -> Iterator[BinaryI
     Raises:
         OSError: The file cannot be written.
     """
-    if path.exists() and not path.is_file():
+    if path_exists(path) and not is_regular_file(path):
         with path.open("wb") as device:
             yield device
         return

@@ -9,6 +9,7 @@ from cli import contexts
 from cli.files import choose_mode
 from cli.output import CommandError, Output, console
 from common.click_types import ExistingFile
+from common.paths import path_exists
 from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
 
@@ -57,7 +58,7 @@ def save_proof(path: Path, data: bytes, output: Output) -> None:
 
 def check_path_is_free(path: Path) -> None:
     """Raise `CommandError` if an output path already exists."""
-    if path.exists():
+    if path_exists(path):
         raise CommandError(f"{path} already exists", "Choose another name; nothing is overwritten.")
 
 

@@ -20,6 +20,7 @@ from babel.messages.pofile import read_po
 from babel.numbers import format_decimal
 from babel.units import format_unit
 
+from common.paths import path_exists
 from contracts.calendars import DAY_MS
 from contracts.limits import Hours, Limits
 from contracts.row_filters import RowCondition, RowFilter
@@ -119,7 +120,7 @@ def nest_quotes(text: str) -> str:
 def load_catalogue(locale: Locale) -> Catalog:
     """Read a locale's catalogue, which is empty if it has no file."""
     path = LOCALE_DIR / f"{locale}.po"
-    if not path.exists():
+    if not path_exists(path):
         return Catalog(locale=locale)
     with path.open("rb") as file:
         return read_po(file, locale=locale)

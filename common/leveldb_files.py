@@ -26,6 +26,7 @@ from pathlib import Path
 import cramjam
 import google_crc32c
 
+from common.paths import is_regular_file
 from common.safe_open import UnsafeFile, read_regular_file
 
 FILE_BYTES_MAX = 1024**3
@@ -160,7 +161,7 @@ def manifest_path(directory: Path) -> Path | None:
     current = read_regular_file(directory / "CURRENT", FILE_BYTES_MAX)
     match = re.fullmatch(rb"(MANIFEST-[0-9]{6,})\n", current)
     path = directory / match[1].decode() if match else directory
-    return path if path.is_file() else None
+    return path if is_regular_file(path) else None
 
 
 def live_logs(directory: Path, live: LiveFiles) -> list[Path]:
@@ -272,9 +273,9 @@ def _apply_edit(record: bytes, live: LiveFiles) -> None:
 
 def _find_live_table_corruptions(directory: Path, number: int, size: int) -> Iterator[Corruption]:
     path = directory / f"{number:06d}.ldb"
-    if not path.is_file():
+    if not is_regular_file(path):
         path = directory / f"{number:06d}.sst"
-    if not path.is_file():
+    if not is_regular_file(path):
         yield Corruption(f"{number:06d}.ldb", 0, "it is listed in the manifest but missing")
         return
     data = read_regular_file(path, FILE_BYTES_MAX)
@@ -404,7 +405,7 @@ def copy_store(directory: Path, copy: Path) -> None:
             continue  # it could point to any file or device on the auditor's machine
         if path.suffix in (".ldb", ".sst"):
             _link_or_copy(path, copy / path.name)
-        elif path.is_file() and path.name not in ("LOCK", "LOG", "LOG.old"):
+        elif is_regular_file(path) and path.name not in ("LOCK", "LOG", "LOG.old"):
             (copy / path.name).write_bytes(read_regular_file(path, FILE_BYTES_MAX))
     delete_unreferenced_tables(copy)
 
@@ -415,5 +416,5 @@ def _link_or_copy(path: Path, target: Path) -> None:
     except OSError:
         target.write_bytes(read_regular_file(path, FILE_BYTES_MAX))
     # The copy is checked, because the store's owner can replace the original at any time.
-    if target.is_symlink() or not target.is_file():
+    if target.is_symlink() or not is_regular_file(target):
         raise UnsafeFile(errno.EINVAL, f"{path.name} is not a regular file")

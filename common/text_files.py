@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import IO
 
+from common.paths import is_regular_file
 from ledger.text_files import MARK_BYTES_MAX, normalize_text, select_codec
 
 
@@ -48,7 +49,7 @@ def read_pem_file(path: Path) -> str:
 
 def is_utf16_file(path: Path) -> bool:
     """Return whether a regular file is UTF-16, which OpenSSL cannot read. Raises OSError."""
-    if not path.is_file():
+    if not is_regular_file(path):
         return False
     with path.open("rb") as file:
         return select_codec(file.read(MARK_BYTES_MAX)) == "utf-16"

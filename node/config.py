@@ -20,6 +20,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta
 
+from common.paths import is_directory
 from common.time_zones import get_system_time_zone
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
@@ -375,7 +376,7 @@ def default_config_path() -> Path:
     """Return `node.toml` in the working directory, falling back to the installed one."""
     local = Path("node.toml")
     exists = os.path.exists(local)  # also False if the directory is not accessible
-    return INSTALLED_CONFIG if INSTALLED_CONFIG.parent.is_dir() and not exists else local
+    return INSTALLED_CONFIG if is_directory(INSTALLED_CONFIG.parent) and not exists else local
 
 
 def load_config(path: Path) -> Config:

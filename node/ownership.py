@@ -17,6 +17,7 @@ from pathlib import Path
 
 import click
 
+from common.paths import is_directory, is_regular_file, path_exists
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
 
@@ -86,7 +87,7 @@ def check_can_create(path: Path) -> None:
 def _find_owner(node: Path) -> os.stat_result | None:
     """Return the status of a file of the node's owner, or None if the node is root's."""
     owners = _find_owners(node)
-    if not owners and node.is_file():
+    if not owners and is_regular_file(node):
         with suppress(ConfigInvalid):  # the command reports it
             config = load_config(node)
             for name in (config.node.keys, config.node.data, config.node.spool, config.node.tokens):
@@ -139,10 +140,10 @@ def _stat_from_root(path: Path) -> Iterator[os.stat_result]:
 
 def _check_not_shared(node: Path) -> None:
     """Refuse to remain root in a node that other users can change without owning it."""
-    for path in filter(Path.exists, [node] if node.is_dir() else [node, node.parent]):
+    for path in filter(path_exists, [node] if is_directory(node) else [node, node.parent]):
         status = path.stat()
         write_bits = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid != 0 else 0)
-        is_sticky = path.is_dir() and status.st_mode & stat.S_ISVTX
+        is_sticky = is_directory(path) and status.st_mode & stat.S_ISVTX
         if status.st_mode & write_bits and not is_sticky:
             raise ConfigInvalid(
                 f"{path.absolute()} belongs to root, but other users can write to it",

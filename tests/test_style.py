@@ -84,6 +84,15 @@ def test_banned_calls_are_absent() -> None:
     assert violations == []
 
 
+def test_no_error_is_taken_for_a_missing_file() -> None:
+    """These methods of `Path` return False after any error. `common.paths` has replacements."""
+    call = re.compile(
+        r"(?<!probe)\.(exists|is_file|is_dir)\(\)|\bPath\.(exists|is_file|is_dir)[,)]"
+    )
+    paths = source_files(*PACKAGES)
+    assert [relative(each) for each in paths if call.search(each.read_text("utf-8"))] == []
+
+
 def test_blocking_work_outside_the_http_layer_uses_in_thread() -> None:
     """The alternatives abandon their thread on cancellation; see `node.system.threads`."""
     http_layer = ("node/web/http/", "node/web/console/", "node/admin/server/http_server.py")

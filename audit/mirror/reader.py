@@ -20,6 +20,7 @@ from audit.sql.requested_fields import REQUESTED_FIELDS_FILE
 from audit.verify.certificates import VoterHistory
 from audit.verify.resume import read_progress
 from audit.verify.verifier import LedgerSource
+from common.paths import path_exists
 from ledger.anchors import Anchor
 from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -74,7 +75,7 @@ class Mirror:
         """The read-only tables, as of the block in `status`."""
         database = open_tables(self.path, self.status, self.report_progress)
         self._resources.enter_context(database)
-        if (path := self.path / REQUESTED_FIELDS_FILE).exists():
+        if path_exists(path := self.path / REQUESTED_FIELDS_FILE):
             try:
                 database.attach_requested_fields(path)
             except QueryError:

@@ -37,6 +37,7 @@ from audit.verify.workers import LocalWorkerPool
 from common import leveldb
 from common.files import replace_file
 from common.leveldb_files import copy_store
+from common.paths import is_regular_file, path_exists
 from common.tokens import digest_token
 from contracts.calendars import DAY_MS
 from contracts.state_machine import find_attachment_error
@@ -269,7 +270,7 @@ class _Sync:
 
         No certificate vouches for those blocks yet, so a source that differs is not a finding.
         """
-        if not (self._next_store / "CURRENT").is_file():
+        if not is_regular_file(self._next_store / "CURRENT"):
             return False
         with suppress(leveldb.Error), LevelDbScratchStore(self._next_store) as store:
             size = _get_verified_size(store)
@@ -394,7 +395,7 @@ class _Sync:
         """Save what a rejected source served, once for each source and kind of finding."""
         name = f"{findings[0].code}-{sha256(self._location.encode()).hexdigest()[:8]}"
         directory = self._path / "evidence" / name
-        if (directory / "findings.json").exists():
+        if path_exists(directory / "findings.json"):
             return directory
         directory.mkdir(parents=True, exist_ok=True)
         for key, value in source.scan(store_keys.CERTIFICATE, prefix_end(store_keys.CERTIFICATE)):
@@ -418,10 +419,10 @@ class _Sync:
 
 def _load(path: Path, genesis: GenesisFile | None) -> tuple[MirrorStatus | None, GenesisFile]:
     """Return a mirror's status, or None if it is yet to be created, and its genesis file."""
-    if genesis is not None and not (path / STATUS_FILE).exists():
+    if genesis is not None and not path_exists(path / STATUS_FILE):
         if any(store.name != "ledger-1" for store in _list_stores(path)):
             raise MirrorDamaged(path, f"{STATUS_FILE} is missing")
-        if not (path / "genesis.json").exists():
+        if not path_exists(path / "genesis.json"):
             return None, genesis
         return None, read_mirror_genesis(path, genesis.ledger_id)
     status = read_status(path)
@@ -430,7 +431,7 @@ def _load(path: Path, genesis: GenesisFile | None) -> tuple[MirrorStatus | None,
             f"the mirror in {path} belongs to another genesis file",
             "Each ledger needs a mirror of its own, also a successor: specify another --mirror.",
         )
-    if not (path / status.store_name / "CURRENT").is_file():
+    if not is_regular_file(path / status.store_name / "CURRENT"):
         raise MirrorDamaged(path, f"{status.store_name} is missing")
     return status, read_mirror_genesis(path, status.ledger_id)
 
@@ -463,7 +464,7 @@ def _list_stores(path: Path) -> list[Path]:
 
 
 def _remove_unused_stores(path: Path) -> None:
-    current = read_status(path).store_name if (path / STATUS_FILE).exists() else None
+    current = read_status(path).store_name if path_exists(path / STATUS_FILE) else None
     shutil.rmtree(path / _TEMPORARY_STORE, ignore_errors=True)
     for store in _list_stores(path):
         if store.name != current:

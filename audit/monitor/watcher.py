@@ -25,6 +25,7 @@ from audit.monitor.nodes import (
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged, read_status
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
+from common.paths import path_exists
 from common.proxy import describe_proxy_failure
 from ledger.anchors import Anchor
 from ledger.errors import NewerVersion
@@ -73,7 +74,7 @@ class Watcher:
             observations = list(pool.map(observe_node, self.nodes))
         anchor = self._load_anchor()
         self._sync(observations, anchor)
-        if not (self.path / STATUS_FILE).exists():
+        if not path_exists(self.path / STATUS_FILE):
             errors = "; ".join(f"{each.node.url}: {each.error}" for each in observations)
             message = f"no node supplied the ledger: {errors}"
             if any(each.is_newer for each in observations):

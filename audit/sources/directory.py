@@ -14,6 +14,7 @@ from typing import Any
 from audit.verify.verifier import SourceUnreadable
 from common import leveldb
 from common.leveldb_files import copy_store, find_corruptions
+from common.paths import path_exists
 from ledger.errors import check_version
 from ledger.store_keys import STORE_VERSION, read_store_version
 
@@ -35,12 +36,8 @@ class DirectorySource:
                 Or the store has the layout of another version, which would look like damage.
         """
         self.directory = directory
-        try:
-            (directory / "CURRENT").stat()  # is_file() would hide permission errors
-        except FileNotFoundError:
-            raise SourceUnreadable(
-                f"{directory} is not a data directory: it has no CURRENT file"
-            ) from None
+        if not path_exists(directory / "CURRENT"):
+            raise SourceUnreadable(f"{directory} is not a data directory: it has no CURRENT file")
         self._corruptions = list(find_corruptions(directory)) if check else []
         self._copy = Path(tempfile.mkdtemp(prefix="concordat-audit-", dir=copy_to))
         try:

@@ -20,6 +20,7 @@ from audit.sources.live_source import LiveSource
 from audit.sources.mirror_source import STATUS_FILE, open_mirror_source
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
+from common.paths import is_directory, is_regular_file
 from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
     Checkpoint,
@@ -98,11 +99,13 @@ def _open_directory(target: str, *, check_files: bool) -> AbstractContextManager
         raise SourceUnreadable(f"{target} does not exist") from None
     if not S_ISDIR(mode):
         raise SourceUnreadable(f"{target} is neither a directory nor a node's URL")
-    if (path / "node.toml").is_file():  # first, so that no ledger beside it can serve as a decoy
+    if is_regular_file(
+        path / "node.toml"
+    ):  # first, so that no ledger beside it can serve as a decoy
         return DirectorySource(_find_data_directory(path), check=check_files)
-    if (path / STATUS_FILE).is_file():
+    if is_regular_file(path / STATUS_FILE):
         return open_mirror_source(path)
-    if (path / "checkpoint").is_file() or (path / "tile").is_dir():
+    if is_regular_file(path / "checkpoint") or is_directory(path / "tile"):
         return ExportSource(path)
     return DirectorySource(path, check=check_files)
 

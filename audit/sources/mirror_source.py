@@ -12,6 +12,7 @@ import msgspec
 
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import SourceUnreadable
+from common.paths import is_directory
 from ledger.checkpoints import Checkpoint
 from ledger.errors import check_version
 
@@ -96,7 +97,7 @@ def read_status(path: Path) -> MirrorStatus:
         check_version(f"the mirror in {path}", content.get("version", 0), VERSION, MirrorError)
         status = msgspec.convert(content["status"], MirrorStatus)
     except FileNotFoundError, NotADirectoryError:
-        if (path / "ledger-1").is_dir():
+        if is_directory(path / "ledger-1"):
             raise MirrorError(
                 f"there is no mirror in {path} yet: its first sync has not finished",
                 "If it was interrupted, run `concordat audit sync SOURCE --genesis FILE` again. It "

@@ -43,6 +43,7 @@ from cli.proof_files import (
     write_new_file,
 )
 from common.click_types import ExistingFile
+from common.paths import is_regular_file
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.errors import LedgerError, NewerVersion
@@ -182,7 +183,7 @@ def _check_with_own_anchors(
     path = os.environ.get(MIRROR_VARIABLE) or (DEFAULT_MIRROR if has_saved_anchor else None)
 
     def check_with_mirror() -> VerifiedFile | None:
-        if path is not None and Path(path, STATUS_FILE).is_file():
+        if path is not None and is_regular_file(Path(path, STATUS_FILE)):
             # A mirror that is stale, damaged or of another ledger says nothing about the file.
             with (
                 suppress(InvalidProof, UnconfirmedProof, SourceUnreadable, Unprovable, OSError),

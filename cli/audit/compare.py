@@ -37,6 +37,7 @@ from cli.proof_files import (
     find_genesis,
     write_new_file,
 )
+from common.paths import is_directory
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.checkpoints import are_conflicting, parse_certificate
@@ -243,7 +244,7 @@ def _open_targets(
     for target, token in zip(targets, assign_tokens(targets, tokens), strict=True):
         try:
             ledger: Target
-            if is_live(target) or Path(target).is_dir():
+            if is_live(target) or is_directory(Path(target)):
                 opened = open_ledger(target, token, statements=genesis is not None)
                 ledger = stack.enter_context(opened)
                 ledger_id = read_ledger_id(ledger)

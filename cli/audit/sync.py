@@ -15,6 +15,7 @@ from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import load_credentials, resolve_target, target_options
 from cli.output import CommandError, ExitCode, Output, console, output_options, progress_bar
 from cli.proof_files import GenesisOption, find_genesis
+from common.paths import path_exists
 from common.tokens import digest_token
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -87,7 +88,7 @@ def _choose_source(
     """Return the source and the genesis. The mirror's own come before the current context's."""
     if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
         source = resolve_target(source)
-    prefers_context = contexts.get_requested_name() or not (mirror_path / STATUS_FILE).exists()
+    prefers_context = contexts.get_requested_name() or not path_exists(mirror_path / STATUS_FILE)
     genesis = find_genesis(genesis_path) if genesis_path or prefers_context else None
     if genesis is None or (source is None and not prefers_context):
         with Mirror.open(mirror_path) as mirror:

@@ -20,6 +20,7 @@ from cli.audit.mirror_options import mirror_option
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, error_console, output_options
 from cli.proof_files import GenesisOption, find_genesis
+from common.paths import is_directory, path_exists
 from common.tokens import read_token
 from ledger.errors import NewerVersion
 
@@ -83,11 +84,11 @@ def watch_command(
         raise click.UsageError("each NODE and the webhook must be an http:// or https:// URL")
     secrets = map(read_token, assign_tokens(urls, tokens))
     nodes = [WatchedNode(url, secret) for url, secret in zip(urls, secrets, strict=True)]
-    has_mirror = (mirror_path / STATUS_FILE).exists()
+    has_mirror = path_exists(mirror_path / STATUS_FILE)
     genesis = None if has_mirror and genesis_path is None else find_genesis(genesis_path)
     if genesis is not None:
         mirror_path.mkdir(parents=True, exist_ok=True)
-    elif not mirror_path.is_dir():
+    elif not is_directory(mirror_path):
         raise CommandError(f"there is no mirror in {mirror_path}", "Pass --genesis to create it.")
     may_use_proxy = (webhook or "").lower().startswith("https:")  # a proxy can read plain HTTP
     with FindingStore.open(mirror_path) as store, httpx2.Client(trust_env=may_use_proxy) as http:

@@ -42,6 +42,7 @@ from common.founding import (
     voters_option,
 )
 from common.number_declaration import declaration_to_json
+from common.paths import path_exists
 from contracts.text_formatting import format_count
 from ledger.checkpoints import signatures_needed
 from ledger.errors import LedgerError
@@ -92,7 +93,7 @@ def assemble(
         --resident-number "ID number" --number-pattern '[0-9]{9}' \\
         --voter housing --voter health --voter transport
     """
-    if output_path.exists():
+    if path_exists(output_path):
         raise CommandError(
             f"{output_path} already exists", "Remove it, or choose another name with -o."
         )
@@ -243,7 +244,7 @@ def _confirm_fingerprint(file: GenesisFile, fingerprint: str | None) -> None:
 
 
 def _check_own_entry(file: GenesisFile, enrolment_path: Path) -> None:
-    if not enrolment_path.exists():
+    if not path_exists(enrolment_path):
         raise CommandError(
             f"{enrolment_path} does not exist, so the genesis cannot be compared with it",
             "Pass the department's own key directory, and keep its enrolment file next to it.",
@@ -312,7 +313,7 @@ def _store_successor(path: Path, file: GenesisFile) -> GenesisFile:
     Raises:
         CommandError: The department has already signed a different successor.
     """
-    if path.exists():
+    if path_exists(path):
         stored = _parse_file(parse_genesis_file, path.read_bytes(), str(path))
         try:
             file = file.merged_with_stored(stored, str(path))
@@ -329,7 +330,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
     Raises:
         CommandError: The files differ in more than their signatures, or a signature is invalid.
     """
-    if output_path.exists():
+    if path_exists(output_path):
         files = [
             _parse_file(parse_genesis_file, output_path.read_bytes(), str(output_path)),
             *files,

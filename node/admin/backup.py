@@ -34,6 +34,7 @@ from typing import IO, Annotated, BinaryIO
 import msgspec
 from msgspec import Meta
 
+from common.paths import is_directory, is_regular_file, path_exists
 from contracts.consortium import genesis_state
 from ledger.errors import check_version
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
@@ -278,7 +279,7 @@ def _read_config_files(config_path: Path) -> dict[str, bytes]:
                 "backed up",
                 remedy="Move that file to another directory, and update the configuration.",
             )
-        if path.exists() or name not in optional:
+        if path_exists(path) or name not in optional:
             is_inside = path.is_relative_to(config.base)
             stored_path = path.relative_to(config.base) if is_inside else path
             contents[stored_path.as_posix()] = _read_file(path)
@@ -309,7 +310,7 @@ def _snapshot_vault(vault: Path, directory: Path, identity: Identity, now_ms: in
     Raises:
         StoreCorrupt: No attempt produced a valid snapshot.
     """
-    if not vault.is_dir() or not any(vault.iterdir()):
+    if not is_directory(vault) or not any(vault.iterdir()):
         return []
     copy = directory / "vault"
     take_snapshot(vault, copy, lambda path: _verify_vault(path, identity, now_ms, is_copy=True))
@@ -493,7 +494,7 @@ def restore(
     anchor_path = config.path(config.node.voters)
     for path in list(files):
         # Kubernetes provides its Secrets, and an operator may have saved a newer trust anchor.
-        if path.is_file() and (path == anchor_path or not path.is_relative_to(directory)):
+        if is_regular_file(path) and (path == anchor_path or not path.is_relative_to(directory)):
             del files[path]
     new_paths = [*files, keys, spool / "vault", config.path(config.node.data)]
     _check_destinations(new_paths, directory, outside=outside)
@@ -624,7 +625,7 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     authenticated = AuthenticatedFile(file, key)
     backup = _parse_backup(authenticated)
     data = config.path(config.node.data)
-    if (data / "CURRENT").exists():
+    if path_exists(data / "CURRENT"):
         with suppress(StoreCorrupt):
             LedgerStore(data).close()  # fails if the node is running: it would not see the vault
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
@@ -635,9 +636,9 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
             f"this backup belongs to {backup.department}, not to {config.node.department}",
             remedy="Use a backup of this node.",
         )
-    if vault.is_dir() and not any(vault.iterdir()):
+    if is_directory(vault) and not any(vault.iterdir()):
         vault.rmdir()
-    if secret.exists():
+    if path_exists(secret):
         if read_key_file(secret) != backup.secret:
             raise IdentityInvalid(
                 f"the vault in this backup cannot be decrypted with {secret}",
@@ -648,15 +649,15 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
                 ),
             )
         _check_destinations([vault], spool, outside=False)
-    missing = [path for path in (vault, secret, keys / BACKUP_KEY_FILE) if not path.exists()]
+    missing = [path for path in (vault, secret, keys / BACKUP_KEY_FILE) if not path_exists(path)]
     with _creating_paths(missing):
-        if not vault.exists():
+        if not path_exists(vault):
             _extract_vault(authenticated, spool)
         _verify_vault(vault, identity, system_time_ms())
-        if not secret.exists():
+        if not path_exists(secret):
             make_private_directory(keys)
             write_key_file(secret, backup.secret)
-        if not is_hosted(config) and not (keys / BACKUP_KEY_FILE).exists():
+        if not is_hosted(config) and not path_exists(keys / BACKUP_KEY_FILE):
             BackupKey.derive(key).save(keys)
     return backup
 
@@ -673,7 +674,7 @@ def _creating_paths(paths: Iterable[Path]) -> Iterator[None]:
 
 def _topmost_missing(path: Path) -> Path:
     """Return the topmost missing ancestor of `path`, or `path` itself if its parent exists."""
-    while not path.parent.exists():
+    while not path_exists(path.parent):
         path = path.parent
     return path
 
@@ -694,7 +695,7 @@ def _check_destinations(paths: Iterable[Path], directory: Path, *, outside: bool
                 f"the configuration in the backup uses {path}, which is outside {directory}",
                 remedy="Add --outside if that is the correct location on this machine.",
             )
-        if path.exists():
+        if path_exists(path):
             raise IdentityInvalid(
                 f"{path} already exists",
                 remedy=(

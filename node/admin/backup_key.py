@@ -17,6 +17,7 @@ from typing import IO, cast
 
 from pyrage import RecipientError, x25519
 
+from common.paths import path_exists
 from common.text_files import read_text_file
 from node.admin.age import decrypt_stream, encrypt_stream
 from node.admin.progress import Progress
@@ -61,7 +62,7 @@ class BackupKey:
 def find_backup_key(config: Config) -> Path:
     """Return the path of a node's backup key. A hosted department that has none uses its host's."""
     path = config.path(config.node.keys) / BACKUP_KEY_FILE
-    if config.node.host_backup_key and not path.exists():
+    if config.node.host_backup_key and not path_exists(path):
         return config.path(config.node.host_backup_key)
     return path
 

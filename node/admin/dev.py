@@ -27,6 +27,7 @@ import structlog
 import uvicorn
 
 from common.founding import assemble_genesis
+from common.paths import path_exists
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
 from contracts.grants import GrantApprove, GrantRequest, find_grant_refusal, parse_grant
 from contracts.limits import Limits
@@ -95,9 +96,9 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
         listeners = [sockets.enter_context(_bind(address)) for address in addresses]
         api_listener = sockets.enter_context(_bind(api_address))
         base = directory or Path(temporary)
-        if not (base / DEPARTMENTS[0]).exists():
+        if not path_exists(base / DEPARTMENTS[0]):
             create_sample_consortium(base, http_listen=http_listen, api_address=api_address)
-        if not (base / DEPARTMENTS[0] / _API_DESCRIPTION).exists():
+        if not path_exists(base / DEPARTMENTS[0] / _API_DESCRIPTION):
             raise ConfigInvalid(
                 f"{base} does not contain a consortium of {', '.join(DEPARTMENTS)}",
                 remedy="Use an empty or new directory.",

@@ -23,6 +23,7 @@ from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
 from common.files import fsync_directory
 from common.founding import check_nodes, find_controlling_department
+from common.paths import path_exists
 from contracts.consortium import (
     config_change_between,
     get_active_departments,
@@ -197,7 +198,7 @@ def sign(config: Config, file: GenesisFile) -> GenesisFile:
     check_nodes(file.genesis)
     _check_not_from_future(config, file.genesis.created_ms)
     data = config.path(config.node.data)
-    if data.exists():
+    if path_exists(data):
         with closing(LedgerStore(data)) as store:
             newest = newest_certificate(store)
         if newest is not None and newest.height > file.genesis.height:
@@ -218,7 +219,7 @@ def save_signed(path: Path, file: GenesisFile) -> GenesisFile:
     Raises:
         ConflictingGenesis: The department has already signed a different genesis.
     """
-    if path.exists():
+    if path_exists(path):
         file = file.merged_with_stored(parse_genesis_file(path.read_bytes()), str(path))
     write_atomically(path, file.to_json())
     return file
@@ -291,12 +292,12 @@ def migrate(
                         _build_successor_store(staging, opened, genesis)
                 except SourceUnreadable as error:
                     raise Unavailable(str(error), remedy=error.remedy) from None
-            elif not data.exists():
+            elif not path_exists(data):
                 raise _predecessor_error("it is not on this machine")
             else:
                 with closing(LedgerStore(data)) as store:
                     _build_successor_store(staging, store, genesis)
-        if data.exists():
+        if path_exists(data):
             carried_over = _carry_over_endings(config, configs, genesis)
         if _may_have_dropped_blocks(data, genesis):
             for department_config in configs:
@@ -318,7 +319,7 @@ def list_orphaned_records(config: Config, genesis: GenesisFile) -> tuple[Orphane
     """List the certified records in a migrated node's old store that the successor lacks."""
     data = config.path(config.node.data)
     old = data.with_name(f"{data.name}.{_get_suffix(genesis)}")
-    if not old.exists():
+    if not path_exists(old):
         return ()
     with closing(LedgerStore(old)) as store:
         newest = newest_certificate(store)
@@ -340,7 +341,7 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
             return None
         proposal = admission_proposal(config, view, None)
     path = enrolment_path(config.base, config.node.department)
-    if path.exists():
+    if path_exists(path):
         existing = parse_enrolment_file(path.read_bytes())
         if existing.enrolment.ledger_id == genesis.ledger_id:
             return proposal, existing
@@ -390,7 +391,7 @@ def _carry_over_endings(
 
 def _may_have_dropped_blocks(data: Path, genesis: GenesisFile) -> bool:
     """Return whether the old store is missing, has no certificate, or extends past the genesis."""
-    if not data.exists():
+    if not path_exists(data):
         return True
     with closing(LedgerStore(data)) as store:
         newest = newest_certificate(store)
@@ -411,7 +412,7 @@ def _set_aside_derived_data(spool: Path, suffix: str) -> tuple[Path, ...]:
 
 def _retire_store(data: Path, suffix: str) -> tuple[Path, ...]:
     """Mark the old store so that it can never rejoin the old ledger, and move it aside."""
-    if not data.exists():
+    if not path_exists(data):
         return ()
     _write_mark(data, store_keys.KEY_DISABLED_MARK, ReplicaStatus.SUPERSEDED.value.encode("ascii"))
     return move_aside(data, suffix)
@@ -419,7 +420,7 @@ def _retire_store(data: Path, suffix: str) -> tuple[Path, ...]:
 
 def _keep_caught_up_mark(data: Path, successor: Path) -> None:
     """Let a surviving node serve the old ledger to the others before the successor has a quorum."""
-    if not data.exists():
+    if not path_exists(data):
         return
     with closing(LedgerStore(data)) as store:
         mark = store.get(store_keys.CAUGHT_UP_MARK)
@@ -454,7 +455,7 @@ def _staging_path(data: Path) -> Path:
 
 def _contains_ledger(directory: Path, genesis: GenesisFile) -> bool:
     """Return whether the store in `directory` belongs to the ledger of `genesis`."""
-    if not directory.exists():
+    if not path_exists(directory):
         return False
     with closing(LedgerStore(directory)) as store:
         return store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes

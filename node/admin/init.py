@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from common.paths import path_exists
 from ledger.codec import encode, text_error
 from ledger.errors import InvalidText
 from ledger.genesis import (
@@ -109,7 +110,7 @@ def init_node(
     """
     check_names(department=department, title=title)
     files = _build_config_files(department, rpc_address, rpc_listen, http_listen, tls, trust_clock)
-    if (directory / "node.toml").exists():
+    if path_exists(directory / "node.toml"):
         raise ConfigInvalid(f"{directory / 'node.toml'} already exists", remedy=_EXISTS_REMEDY)
     keys = directory / "keys"
     has_keys = resume and _recover_founder_keys(directory)
@@ -175,9 +176,9 @@ def _recover_founder_keys(directory: Path) -> bool:
     files = [parse_enrolment_file(path.read_bytes()) for path in directory.glob("*.enrolment.json")]
     if any(file.enrolment.ledger_id != NO_LEDGER for file in files):
         return False
-    if any(directory.glob("*genesis.json")) or (directory / "keys/watermark").exists():
+    if any(directory.glob("*genesis.json")) or path_exists(directory / "keys/watermark"):
         return False
-    is_complete = (directory / "keys/secret.key").exists()  # it is created last
+    is_complete = path_exists(directory / "keys/secret.key")  # it is created last
     if not is_complete and not files:
         for path in directory.glob("keys/*.key"):
             path.unlink()
@@ -391,7 +392,7 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
             remedy="Send it this ledger's genesis file, for `concordat-node enrol --join`.",
         )
     path = directory / "node.toml"
-    if path.exists():
+    if path_exists(path):
         raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
     make_directory(directory)
     create_identity(directory / "keys", token=find_pkcs11_token(host.path(host.node.keys)))

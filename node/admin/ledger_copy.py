@@ -33,6 +33,7 @@ import msgspec
 
 from common.files import fsync_directory
 from common.leveldb_files import find_corruptions
+from common.paths import is_regular_file, path_exists
 from ledger import store_keys
 from ledger.errors import LedgerError, check_version
 from ledger.timestamps import LATEST_MS, format_time
@@ -152,7 +153,7 @@ def refresh_copy(
         with _converting_errors(target), ExitStack() as stack:
             indexes = stack.enter_context(locked_staging_directory(spool / "ledger-copy"))
             ledger = None
-            if (data / "CURRENT").exists():
+            if path_exists(data / "CURRENT"):
                 ledger = stack.enter_context(locked_staging_directory(data / "backup")) / "ledger"
             stack.enter_context(_detecting_kills(spool))
             check_can_create(target)
@@ -178,7 +179,7 @@ def refresh_copy(
 def _detecting_kills(spool: Path) -> Iterator[None]:
     """Tell `doctor` if the previous copy was killed, in case every attempt ends that way."""
     started = spool / _STARTED_FILE
-    if started.exists():
+    if path_exists(started):
         (spool / COPY_FAILED_FILE).touch(mode=0o600)
     started.touch(mode=0o600)
     try:
@@ -189,7 +190,7 @@ def _detecting_kills(spool: Path) -> Iterator[None]:
 
 def _is_recent(target: Path, config: Config, max_age_ms: float) -> bool:
     return (
-        target.is_file()
+        is_regular_file(target)
         and _compute_fingerprint(target, config) in _read_fingerprints(config)
         and abs(time.time() - target.stat().st_mtime) * 1000 < max_age_ms
     )
@@ -207,7 +208,7 @@ def _compute_fingerprint(copy: Path, config: Config) -> str:
 
 def _read_fingerprints(config: Config) -> list[str]:
     path = config.path(config.node.spool) / _FINGERPRINTS_FILE
-    return path.read_text("ascii", "replace").splitlines() if path.exists() else []
+    return path.read_text("ascii", "replace").splitlines() if path_exists(path) else []
 
 
 def _remember_copy(copy: Path, config: Config) -> None:
@@ -259,7 +260,7 @@ def _snapshot_indexes(config: Config, staging: Path) -> dict[str, Path]:
             take_snapshot(index, snapshot, partial(_check_files, original=index))
             snapshots[f"indexes/{index.name}"] = snapshot
         except (FileNotFoundError, StoreCorrupt) as error:
-            if current.exists():  # otherwise it has just expired
+            if path_exists(current):  # otherwise it has just expired
                 raise StoreCorrupt(str(error), remedy=CORRUPTION_REMEDY) from None
     return snapshots
 
@@ -301,7 +302,7 @@ def _check_free_space(config: Config, directory: Path, size_bytes: int, backup: 
     device, needed_bytes = directory.stat().st_dev, size_bytes
     if backup.stat().st_dev == device:
         needed_bytes += 2 * backup.stat().st_size  # for the next backup, even if the vault grows
-    stores = filter(Path.exists, map(config.path, (config.node.data, config.node.spool)))
+    stores = filter(path_exists, map(config.path, (config.node.data, config.node.spool)))
     if any(store.stat().st_dev == device for store in stores):
         needed_bytes += FREE_BYTES_MIN
     free_bytes = shutil.disk_usage(directory).free
@@ -394,7 +395,7 @@ def verify_copy(
 ) -> CopyOutcome:
     """Authenticate a department's ledger copy, if there is one. Raises NodeError."""
     path = directory / f"{department}{SUFFIX}"
-    if not path.is_file():
+    if not is_regular_file(path):
         return CopyOutcome("missing", f"{path} is missing, so a restore would replay the ledger")
     with _converting_errors(path), path.open("rb") as file:
         manifest = _read_manifest(AuthenticatedFile(file, key), department, ledger_id)
@@ -458,7 +459,7 @@ def _extract_stores(file: AuthenticatedFile, directories: dict[str, Path]) -> No
 
 def stage_own_store(config: Config, store: Path) -> CopyOutcome:
     """Prepare a copy of a stopped node's store for `install_staged`, unless it is unsound."""
-    if not store.exists():
+    if not path_exists(store):
         return CopyOutcome("unused", f"not used: {store} is missing")
     staged = get_staging_path(config.path(config.node.data))
     try:
@@ -487,6 +488,6 @@ def get_staging_path(directory: Path) -> Path:
 
 def install_staged(directory: Path) -> None:
     """Move prepared content, if any, to `directory`. Raises OSError if that is not empty."""
-    if get_staging_path(directory).exists():
+    if path_exists(get_staging_path(directory)):
         get_staging_path(directory).rename(directory)
         fsync_directory(directory.parent)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import SourceUnreadable
+from common.paths import path_exists
 from contracts.state import View
 from ledger import store_keys
 from node.config import Config
@@ -31,7 +32,7 @@ def read_stored_state[T](config: Config, read: Callable[[View], T]) -> T | None:
         Unavailable: The store cannot be read.
     """
     data = config.path(config.node.data)
-    if not (data / "CURRENT").exists():
+    if not path_exists(data / "CURRENT"):
         return None
     for attempts_left in reversed(range(ATTEMPTS_MAX)):
         try:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from common.files import fsync_directory
+from common.paths import is_directory, path_exists
 from contracts.consortium import genesis_state, get_member, get_target_voters
 from contracts.state import View
 from ledger import store_keys
@@ -166,7 +167,7 @@ def _stage_store(config: Config, suffix: str, *, replay: bool) -> CopyOutcome:
     remove_path(get_staging_path(data))
     if not replay:
         aside = data.with_name(f"{data.name}.{suffix}")  # by an earlier attempt
-        return stage_own_store(config, aside if aside.exists() else data)
+        return stage_own_store(config, aside if path_exists(aside) else data)
     hosted = [load_hosted_config(config, name) for name in config.hosted_departments]
     for each in (config, *hosted):
         remove_path(get_indexes_path(each))  # if they were set aside, they would never expire
@@ -175,9 +176,9 @@ def _stage_store(config: Config, suffix: str, *, replay: bool) -> CopyOutcome:
 
 def _disable_old_node(keys: Path, data: Path, vault: Path, suffix: str) -> tuple[Path, ...]:
     set_aside = move_aside(data, suffix)
-    if not (_new_keys_path(keys) / MARKER_FILE).exists():
+    if not path_exists(_new_keys_path(keys) / MARKER_FILE):
         set_aside += move_aside(vault, suffix)
-    if keys.exists():
+    if path_exists(keys):
         mark_keys_disabled(keys, status="rolled-back", detail="this identity was replaced")
     return set_aside
 
@@ -185,7 +186,7 @@ def _disable_old_node(keys: Path, data: Path, vault: Path, suffix: str) -> tuple
 def _proposal_from_store(config: Config, genesis: GenesisFile, node_id: bytes | None) -> str:
     """Build the proposal from the local ledger, or from the genesis if the store is unusable."""
     data = config.path(config.node.data)
-    if data.exists():
+    if path_exists(data):
         with suppress(StoreCorrupt), closing(LedgerStore(data)) as store:
             if store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes:
                 return admission_proposal(config, LedgerView(store), node_id)
@@ -220,7 +221,7 @@ def _load_old_identity(keys: Path, data: Path, *, force: bool) -> Identity | Non
     except KeysLost:
         if not force:
             raise
-        if data.exists():
+        if path_exists(data):
             with suppress(StoreCorrupt):
                 LedgerStore(data).close()  # fails if the node is running
         return None
@@ -235,7 +236,7 @@ def _generate_identity(keys: Path, vault: Path, token: Pkcs11Uri | None) -> Iden
     file that says it has a vault.
     """
     new_keys = _new_keys_path(keys)
-    if not (new_keys / "checkpoint.key").exists():
+    if not path_exists(new_keys / "checkpoint.key"):
         create_identity(new_keys, token=token)
     elif find_pkcs11_token(new_keys) != token:
         raise IdentityInvalid(
@@ -244,7 +245,7 @@ def _generate_identity(keys: Path, vault: Path, token: Pkcs11Uri | None) -> Iden
         )
     with suppress(KeysLost):
         write_key_file(new_keys / "secret.key", read_key_file(keys / "secret.key"))
-        if vault.is_dir() or (keys / MARKER_FILE).exists():
+        if is_directory(vault) or path_exists(keys / MARKER_FILE):
             write_atomically(new_keys / MARKER_FILE, b"", mode=0o600)
     with suppress(FileNotFoundError):
         backup_key = (keys / BACKUP_KEY_FILE).read_bytes()
@@ -280,7 +281,7 @@ def find_department_and_address(
     """
     name = config.node.department
     path = enrolment_path(config.base, name)
-    if path.exists():
+    if path_exists(path):
         enrolled = parse_enrolment_file(path.read_bytes()).enrolment.department
         if enrolled.department == name:
             return enrolled, next((node.rpc_address for node in enrolled.nodes), None)
@@ -352,10 +353,10 @@ def move_aside(path: Path, suffix: str) -> tuple[Path, ...]:
         IdentityInvalid: The new path already exists.
         Unavailable: The rename failed.
     """
-    if not path.exists():
+    if not path_exists(path):
         return ()
     aside = path.with_name(f"{path.name}.{suffix}")
-    if aside.exists():
+    if path_exists(aside):
         raise IdentityInvalid(f"{aside} already exists", remedy="Move it elsewhere.")
     try:
         path.rename(aside)
@@ -381,7 +382,7 @@ def _check_replaceable(keys: Path, data: Path, *, force: bool) -> None:
     may_replace = force or read_disabled_marker(keys) is not None
     try:
         check_store_exists(data, keys=keys)
-        if data.exists():
+        if path_exists(data):
             with closing(LedgerStore(data)) as store:
                 check_store(stored_watermark, store)
     except StoreCorrupt, StoreBehind:

@@ -14,6 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from common.leveldb_files import delete_unreferenced_tables, read_live_files
+from common.paths import is_directory, path_exists
 from node.errors import StoreInUse
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.torn_write import truncate_torn_writes
@@ -102,14 +103,14 @@ def _copy_files(store: Path, copy: Path) -> None:
     _link_tables(store, copy)
     delete_unreferenced_tables(copy)
     oldest_log_number = read_live_files(copy).log_number
-    if oldest_log_number and not (copy / f"{oldest_log_number:06d}.log").exists():
+    if oldest_log_number and not path_exists(copy / f"{oldest_log_number:06d}.log"):
         raise FileNotFoundError(f"{store}: a log file was deleted during the copy")
 
 
 def _link_tables(store: Path, copy: Path) -> None:
     for path in store.iterdir():
         linked = copy / path.name
-        if path.suffix in (".ldb", ".sst") and not linked.exists():
+        if path.suffix in (".ldb", ".sst") and not path_exists(linked):
             try:
                 linked.hardlink_to(path)
             except FileNotFoundError:
@@ -120,7 +121,7 @@ def _link_tables(store: Path, copy: Path) -> None:
 
 def remove_path(path: Path) -> None:
     """Remove a file or a directory tree, if it exists."""
-    if path.is_dir():
+    if is_directory(path):
         shutil.rmtree(path, ignore_errors=True)
     else:
         with suppress(FileNotFoundError, NotADirectoryError):

@@ -22,6 +22,7 @@ import click
 import uvicorn
 import uvloop
 
+from common.paths import is_directory, path_exists
 from node.admin import sample_api
 from node.admin.commands.options import handle_errors
 from node.admin.dev import (
@@ -61,7 +62,7 @@ def main(published_ports: tuple[int, ...]) -> None:
     logs.configure(level="error")
     _READY.unlink(missing_ok=True)
     _check_volumes()
-    if not _COMPLETE.exists():
+    if not path_exists(_COMPLETE):
         _set_up()
     threading.Thread(target=_announce, args=(published_ports,), daemon=True).start()
     app = sample_api.create_app(_BASE / "registry" / "residents.db")
@@ -71,9 +72,9 @@ def main(published_ports: tuple[int, ...]) -> None:
 
 def _check_volumes() -> None:
     """Refuse to continue if only some of the volumes have been removed."""
-    has_node = [(_BASE / name / "node.toml").exists() for name in DEPARTMENTS]
-    is_node_missing = _COMPLETE.exists() and not all(has_node)
-    is_shared_missing = any(has_node) and not _STARTED.exists()
+    has_node = [path_exists(_BASE / name / "node.toml") for name in DEPARTMENTS]
+    is_node_missing = path_exists(_COMPLETE) and not all(has_node)
+    is_shared_missing = any(has_node) and not path_exists(_STARTED)
     if is_node_missing or is_shared_missing:
         raise ConfigInvalid(
             "some of the trial's volumes are missing",
@@ -86,7 +87,7 @@ def _set_up() -> None:
     click.echo("creating a trial consortium with sample data")
     write_atomically(_STARTED, b"")
     for path in [path for name in DEPARTMENTS for path in (_BASE / name).iterdir()]:
-        if path.is_dir():
+        if is_directory(path):
             shutil.rmtree(path)
         else:
             path.unlink()

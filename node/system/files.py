@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from common.files import find_temporary_files, fsync_directory, open_replacement
+from common.paths import is_directory, path_exists
 from common.permissions import is_private
 from common.text_files import is_utf16_file, read_text_file
 from ledger.text_files import decode_text
@@ -99,8 +100,8 @@ def check_private(path: Path, error: type[NodeError]) -> None:
 
 def check_writable(path: Path) -> None:
     """Raise `OSError` if a file or directory exists, but this process cannot read and change it."""
-    mode = os.R_OK | os.W_OK | (os.X_OK if path.is_dir() else 0)
-    if not os.access(path, mode) and path.exists():
+    mode = os.R_OK | os.W_OK | (os.X_OK if is_directory(path) else 0)
+    if not os.access(path, mode) and path_exists(path):
         number = errno.EROFS if os.statvfs(path).f_flag & os.ST_RDONLY else errno.EACCES
         raise OSError(number, os.strerror(number), str(path))
 
@@ -144,7 +145,10 @@ def temporary_file(content: bytes) -> Iterator[Path]:
 
     This keeps a private key off other disks, and works when the disk is full.
     """
-    if Path("/proc/self/fd").is_dir() and (descriptor := create_memory_file("pem")) is not None:
+    if (
+        is_directory(Path("/proc/self/fd"))
+        and (descriptor := create_memory_file("pem")) is not None
+    ):
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)
             file.flush()
@@ -199,7 +203,7 @@ def remove_temporary_files(path: Path) -> None:
 def make_directory(path: Path) -> None:
     """Durably create a directory and its missing parents, unless it exists."""
     try:
-        if not path.is_dir():
+        if not is_directory(path):
             make_directory(path.parent)
             path.mkdir(exist_ok=True)
             fsync_directory(path.parent)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from common.click_types import ExistingFile
+from common.paths import path_exists
 from contracts.calendars import DAY_MS
 from node.admin.backup_key import BackupKey
 from node.admin.commands.options import (
@@ -219,7 +220,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
     key = read_recovery_key()
     with file.open("rb") as stream:
         config = load_config_as_owner(config_path)
-        has_vault = (config.path(config.node.spool) / "vault" / "CURRENT").exists()
+        has_vault = path_exists(config.path(config.node.spool) / "vault" / "CURRENT")
         contents = restore_only_vault(stream, key, config)
     report(vault_kept=has_vault)
     if has_vault:

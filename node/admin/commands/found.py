@@ -19,6 +19,7 @@ from common.founding import (
     settings_option,
     voters_option,
 )
+from common.paths import path_exists
 from common.terminal import get_width, wrap
 from contracts.calendars import DAY_MS
 from ledger.genesis import EnrolledDepartment, EnrolmentFile, GenesisFile, ResidentNumber, Setting
@@ -138,7 +139,7 @@ def _prepare_node(
     path = directory / "node.toml"
     make_directory(directory)
     token = select_token(pkcs11)
-    if path.exists():
+    if path_exists(path):
         enrolment = load_founder_enrolment(directory, token=token, **options)
         _notify(f"using the keys in {directory}, and the recovery key that was shown with them")
     else:
@@ -173,7 +174,7 @@ def _run_ceremony(
     try:
         with start_blocking_portal() as portal:
             founder = Founder(config, enrolment, coordinator, portal=portal, notify=_notify)
-            if path.exists():
+            if path_exists(path):
                 genesis = load_genesis(path)
                 own = enrolment.enrolment.department
                 check_before_signing(genesis, own, now_ms=system_time_ms())
@@ -218,7 +219,7 @@ def _finish_node(config: Config, connections: dict[str, str | None]) -> None:
     for name, error in connections.items():
         click.echo(f"connection to {name}: {error or 'ok'}")
     tokens = config.path(config.node.tokens)
-    if tokens.exists():
+    if path_exists(tokens):
         click.echo("for another token: concordat-node token add NAME --role steward")
     else:
         expires_at_ms = system_time_ms() + TOKEN_DAYS * DAY_MS

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from common.click_help import SectionedGroup
+from common.paths import is_regular_file, path_exists
 from ledger.checkpoints import origin
 from ledger.notes import ED25519_TYPE, verifier_key
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
@@ -42,7 +43,7 @@ def public_keys(config_path: Path) -> None:
     identity = load_identity(config.path(config.node.keys))
     keys = list(key_fingerprints(identity).items())
     keys += [("in a token", str(signer.uri)) for signer in identity.token_signers]
-    if config.path(config.node.genesis).is_file():
+    if is_regular_file(config.path(config.node.genesis)):
         genesis = load_genesis(config.path(config.node.genesis))
         log_key = verifier_key(origin(genesis.ledger_id), ED25519_TYPE, identity.publication_key)
         keys.append(("log", log_key))
@@ -152,7 +153,7 @@ def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
     from node.replication.storage.leveldb import LedgerStore
 
     data = config.path(config.node.data)
-    if not (data / "CURRENT").exists():
+    if not path_exists(data / "CURRENT"):
         return False
     try:
         store = LedgerStore(data)

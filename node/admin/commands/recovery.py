@@ -8,6 +8,7 @@ import click
 
 from common.click_types import ExistingFile
 from common.founding import matches_fingerprint, print_members
+from common.paths import path_exists
 from common.text_files import read_pem_file
 from ledger.genesis import GenesisFile
 from node.admin.backup_key import BACKUP_KEY_FILE
@@ -81,7 +82,7 @@ def replace_identity(
     if recovery is not None:
         print_recovery_key(recovery, is_first=False)
         click.echo("             Future backups use it. Create one now.")
-    elif not (config.path(config.node.keys) / BACKUP_KEY_FILE).exists():
+    elif not path_exists(config.path(config.node.keys) / BACKUP_KEY_FILE):
         click.echo("backups:     the node has no key for them: run `concordat-node backup-key`")
     print_admission_steps(result.proposal, result.enrolment_path)
     print_revocation_steps(result.enrolment)

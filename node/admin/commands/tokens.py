@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from common.click_help import SectionedGroup
+from common.paths import path_exists
 from contracts.calendars import DAY_MS
 from contracts.consortium import list_serving_nodes
 from ledger.timestamps import format_rfc3339, format_time
@@ -200,7 +201,7 @@ def _wait_until_recorded(config: Config, tokens: TokenStore, name: str, action: 
 
     # Unlike the ledger, the vault is in the department's own directory even if it is hosted.
     vault = config.path(config.node.spool) / "vault"
-    if not vault.exists():
+    if not path_exists(vault):
         click.echo(f"The node will record the {action} when it is first started.", err=True)
         return
     endings, started_s = tokens.endings.find(name), time.monotonic()

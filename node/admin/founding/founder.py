@@ -15,6 +15,7 @@ from anyio.from_thread import BlockingPortal
 
 from common.connection_faults import diagnose
 from common.founding import UnsafeGenesis, check_before_signing
+from common.paths import path_exists
 from ledger.errors import LedgerError
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
 from node.admin.founding.channel import (
@@ -50,7 +51,7 @@ class CeremonyFailed(NodeError):
 def load_proposal(config: Config) -> GenesisFile | None:
     """Return the genesis of an earlier run, with this founder's signature if it has signed."""
     path = _get_proposal_path(config)
-    return parse_genesis_file(path.read_bytes()) if path.exists() else None
+    return parse_genesis_file(path.read_bytes()) if path_exists(path) else None
 
 
 def _get_proposal_path(config: Config) -> Path:

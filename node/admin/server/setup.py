@@ -10,6 +10,7 @@ import tempfile
 from contextlib import closing, suppress
 from pathlib import Path
 
+from common.paths import path_exists
 from node.config import SECRET_SETTINGS, Config, load_hosted_config, parse_address
 from node.errors import ConfigInvalid, IdentityInvalid, Unavailable
 from node.gateway.exchange import vault
@@ -88,8 +89,8 @@ def _validate_directories(config: Config) -> None:
     check_directories(config)
     keys, data, spool = map(config.path, (config.node.keys, config.node.data, config.node.spool))
     for path in (keys, data, spool):
-        check_writable(next(each for each in (path, *path.parents) if each.exists()))
-    if (keys / "watermark").exists():
+        check_writable(next(each for each in (path, *path.parents) if path_exists(each)))
+    if path_exists(keys / "watermark"):
         check_private(keys / "watermark", IdentityInvalid)
         check_writable(keys / "watermark")
     for top in (data, spool):

@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
+from common.paths import is_regular_file
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
 
@@ -106,7 +107,7 @@ class FolderReader(FileReader):
                     "only relative paths within the description's folder are followed; "
                     "correct it, or publish a link to the description from a folder that has both"
                 )
-            if not path.is_file():
+            if not is_regular_file(path):
                 raise UnusableReference(f"there is no such file; save it as {path}")
         except OSError, ValueError, RuntimeError:  # RuntimeError: a loop of symbolic links
             raise UnusableReference("it is not a usable path; correct the reference") from None
@@ -118,7 +119,11 @@ class FolderReader(FileReader):
             tail = "/".join(segments[start:])
             for candidate in (self._folder / tail, neighbours / tail, self._folder / f"{tail}.xsd"):
                 path = candidate.resolve()
-                if path.is_relative_to(self._folder) and path.is_file() and str(path) != self.root:
+                if (
+                    path.is_relative_to(self._folder)
+                    and is_regular_file(path)
+                    and str(path) != self.root
+                ):
                     return str(path)
         raise UnusableReference(
             f"save it in {self._folder}, or pass the description's URL if that server has both"

@@ -12,6 +12,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from common.paths import path_exists
 from contracts.consortium import is_retired
 from contracts.grants import get_grant
 from contracts.periods import get_period, get_provider_periods
@@ -127,14 +128,14 @@ class IndexRecounter:
         """Try to prove an omission, and raise an alarm in any case."""
         proof = self._stores.directory / f"{_get_name(state)}-{state.index.until_ms}.json"
         try:
-            if not proof.exists():
+            if not path_exists(proof):
                 await self._builder.run(self._write_omission_proof, state, proof)
         finally:
             start = format_time(state.start_ms)
             end = format_time(min(state.end_ms, state.index.until_ms))
             index = f"{state.event.department}'s usage index from {start} to {end}"
             detail = f"{index} differs from this node's recount, but no omission could be proven"
-            if proof.exists():
+            if path_exists(proof):
                 detail = f"{index} omits an access. The proof is {proof}"
             alarm = Alarm("usage-index-mismatch", detail)
             self._node.alarms.activate(alarm, about=_get_name(state))

@@ -15,6 +15,7 @@ from threading import Lock
 from typing import NamedTuple
 
 from common.files import fsync_directory
+from common.paths import path_exists
 from contracts.periods import get_period
 from contracts.state import View
 from node.errors import Unavailable
@@ -103,7 +104,7 @@ class IndexStores:
         with self._lock:
             if (store := self._open_stores.pop(store_id, None)) is not None:
                 store.close()
-            if self._get_path(store_id).exists():
+            if path_exists(self._get_path(store_id)):
                 shutil.rmtree(self._get_path(store_id))
                 fsync_directory(self.directory)
 
@@ -117,7 +118,7 @@ class IndexStores:
     def _open_store(self, store_id: StoreId) -> KeyValueStore:
         path = self._get_path(store_id)
         # The node may already have stated that it destroyed these tags.
-        if not path.exists() and store_id.is_expired(self._get_view()):
+        if not path_exists(path) and store_id.is_expired(self._get_view()):
             raise Unavailable(f"receipts in {store_id.provider}'s usage index have just expired")
         make_private_directory(self.directory)
         return KeyValueStore(

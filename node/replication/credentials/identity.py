@@ -39,6 +39,7 @@ from typing import NamedTuple
 import structlog
 
 from common.files import fsync_directory
+from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
@@ -197,7 +198,7 @@ def create_identity(
         f"{directory} already contains keys",
         remedy="Keys are never overwritten. Choose another directory.",
     )
-    if any((directory / f"{name}.key").exists() for name in _ALL_KEYS):
+    if any(path_exists(directory / f"{name}.key") for name in _ALL_KEYS):
         raise already_exists
     make_private_directory(directory)
     try:
@@ -308,9 +309,9 @@ def generate_record_key(
         NodeError: The key file cannot be written or read.
     """
     path = directory / _NEXT_RECORD_KEY
-    if path.exists() and (recovery or host or _token_of(path) != token):
+    if path_exists(path) and (recovery or host or _token_of(path) != token):
         path.rename(directory / f"record.next.{time.time_ns()}.key")
-    if not path.exists():
+    if not path_exists(path):
         _generate_key(path, token)
     fields = build_record_key_fields(
         load_signer(path),
@@ -404,7 +405,7 @@ def activate_record_key(
 def load_identity(directory: Path) -> Identity:
     """Load a node's keys. Raises `IdentityInvalid` or `KeysLost`, naming the faulty file."""
     marker = read_disabled_marker(directory)
-    if marker is not None and not (directory / "checkpoint.key").exists():
+    if marker is not None and not path_exists(directory / "checkpoint.key"):
         raise IdentityInvalid(
             f"{marker.detail}: the keys in {directory} have been destroyed",
             remedy=(
@@ -446,7 +447,7 @@ def mark_keys_disabled(directory: Path, *, status: str, detail: str) -> None:
         Unavailable: The marker cannot be written.
     """
     path = directory / "disabled.json"
-    if path.exists():
+    if path_exists(path):
         return
     content = json.dumps({"status": status, "detail": detail}, indent=2) + "\n"
     try:
@@ -462,7 +463,7 @@ def destroy_keys(directory: Path) -> None:
     """Destroy a retired node's keys, except the department's record key and secret."""
     for name in _ALL_KEYS:
         path = directory / f"{name}.key"
-        if name in _DEPARTMENT_KEYS or not path.exists():
+        if name in _DEPARTMENT_KEYS or not path_exists(path):
             continue
         _destroy_in_token(_load_token_signer(path))
         with path.open("r+b") as file:

@@ -24,6 +24,7 @@ import structlog
 
 from common import leveldb
 from common.leveldb_files import copy_store
+from common.paths import path_exists
 from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader
@@ -118,11 +119,11 @@ def copy_database(path: Path, *, corruption_remedy: str) -> Iterator[Path]:
 
     The copy is in a subdirectory, so that its tables can be hard links.
     """
-    with TemporaryDirectory(prefix="copy-", dir=path if path.exists() else None) as copy:
+    with TemporaryDirectory(prefix="copy-", dir=path if path_exists(path) else None) as copy:
         try:
-            if (path / "CURRENT").exists():
+            if path_exists(path / "CURRENT"):
                 copy_store(path, Path(copy))
-            elif path.exists():
+            elif path_exists(path):
                 _check_current_file(path)
         except StoreCorrupt as error:
             raise StoreCorrupt(f"{path} is damaged: {error}", remedy=corruption_remedy) from None
@@ -148,7 +149,7 @@ def _check_current_file(path: Path) -> None:
     LevelDB would otherwise reinitialize it and delete the data. An interrupted first start leaves
     no data, so it passes this check.
     """
-    if not (path / "CURRENT").exists():
+    if not path_exists(path / "CURRENT"):
         for file in path.iterdir():
             if file.suffix in (".ldb", ".sst", ".log") and file.stat().st_size:
                 raise StoreCorrupt(f"the file CURRENT is missing, but {file.name} exists")
@@ -412,7 +413,7 @@ def open_node_store(data: Path, *, keys: Path) -> LedgerStore:
 
 def check_store_exists(data: Path, *, keys: Path) -> None:
     """Raise `StoreMissing` if the watermark shows that there was a store, and it is gone."""
-    if (keys / "watermark").exists() and not (data / "CURRENT").exists():
+    if path_exists(keys / "watermark") and not path_exists(data / "CURRENT"):
         with closing(WatermarkFile(keys / "watermark")) as watermark:
             batches = watermark.read().batch_number
         if batches:

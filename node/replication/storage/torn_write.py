@@ -32,6 +32,7 @@ from common.leveldb_files import (
     manifest_path,
     read_live_files,
 )
+from common.paths import path_exists
 from node.errors import StoreInUse
 from node.replication.replica.errors import StoreCorrupt
 
@@ -59,7 +60,7 @@ def truncate_torn_writes(directory: Path) -> list[Truncation]:
         StoreInUse: Another process has it open.
         OSError: A file cannot be read or written.
     """
-    if not (directory / "CURRENT").exists():
+    if not path_exists(directory / "CURRENT"):
         return []
     with (directory / "LOCK").open("ab") as lock:
         try:

@@ -16,6 +16,7 @@ import struct
 from hashlib import sha256
 from pathlib import Path
 
+from common.paths import path_exists
 from node.errors import IdentityInvalid, StoreBehind
 from node.replication.replica.ports import Watermark
 from node.system.files import check_private, unavailable
@@ -42,7 +43,7 @@ class WatermarkFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         try:
-            if path.exists():
+            if path_exists(path):
                 check_private(path, IdentityInvalid)
             self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:

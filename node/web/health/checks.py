@@ -29,6 +29,7 @@ from typing import Literal, get_args
 from cryptography import x509
 
 from common.i18n import N_
+from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.calendars import DAY_MS
 from contracts.issuers import Issuer
@@ -639,7 +640,7 @@ def list_disks(config: Config) -> list[Disk]:
     by_device: dict[int, Disk] = {}
     for name in ("data", "spool"):
         directory = config.path(getattr(config.node, name))
-        existing = next(path for path in (directory, *directory.parents) if path.exists())
+        existing = next(path for path in (directory, *directory.parents) if path_exists(path))
         usage = shutil.disk_usage(existing)
         by_device.setdefault(existing.stat().st_dev, Disk(name, directory, usage.free, usage.total))
     return list(by_device.values())

@@ -14,6 +14,7 @@ from threading import Event
 
 import structlog
 
+from common.paths import path_exists
 from contracts.calendars import get_working_days
 from node.errors import Unavailable
 from node.replication.runtime.node import Node
@@ -54,7 +55,7 @@ class UsageStats(UsageStatsReader):
     async def run(self) -> None:
         """Count certified blocks until the node stops. Without a database, first await a query."""
         events = self._node.events
-        if self._path.exists():
+        if path_exists(self._path):
             self._ready.set()
         else:
             self._loop = asyncio.get_running_loop()

@@ -45,6 +45,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 from contextlib import nullcontext
 from pathlib import Path
 
+from common.paths import is_directory, path_exists
 from node.errors import StoreMissing
 from node.gateway.exchange.vault.access_table import AccessTable
 from node.gateway.exchange.vault.alarms import AlarmStore
@@ -109,14 +110,14 @@ def open_vault(
     check_vault_exists(path, keys=keys)
     vault = Vault(path, identity, alarms, measure_fsync)
     vault.restore_state.lock_if_restored()
-    if not marker.exists():
+    if not path_exists(marker):
         write_atomically(marker, b"", mode=0o600)
     return vault
 
 
 def check_vault_exists(path: Path, *, keys: Path) -> None:
     """Raise `StoreMissing` if a vault was created but its directory no longer exists."""
-    if (keys / MARKER_FILE).exists() and not path.is_dir():
+    if path_exists(keys / MARKER_FILE) and not is_directory(path):
         raise StoreMissing(
             f"{path} is missing; it contains the openings of this node's receipts",
             remedy=(
