@@ -1,4 +1,4 @@
-"""Tests of whether a file exists that fail if they cannot tell.
+"""Checks whether a file exists, and raises an error if that cannot be determined.
 
 `Path.exists`, `is_file` and `is_dir` return False after any error. A store that is only unreadable
 would then be taken for a missing one, and be left out of a backup or created again.

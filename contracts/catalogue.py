@@ -681,7 +681,7 @@ def _type_hint(field: SourceField, value: object) -> str:
 
 
 _HOUR_24 = re.compile(r"\d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?).24", re.DOTALL)
-"""Python reads 24:00 as the next day, whereas exports and earlier releases refuse it."""
+"""Python reads 24:00 as the next day, but exports refuse it, and lookups must agree with them."""
 
 
 def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:

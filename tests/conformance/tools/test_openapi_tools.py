@@ -207,9 +207,11 @@ def test_fuzzed_responses_conform_to_openapi_description(
     phases = "examples,coverage,fuzzing" if role == "steward" else "examples,fuzzing"
     needs_file(str(TOOLS / "schemathesis"))
     token = f"cct_dev-service-desk-{role}"
-    # The default list, and 413: too many long items exceed the limit on the body first.
+    # The default list, and 413: too many `accepted_warnings` exceed the body's limit first.
     refusals = [400, 401, 403, 404, 405, 406, 409, 413, 415, 422, 428, 429, "5xx"]
     (tmp_path / "schemathesis.toml").write_text(
+        "[[operations]]\n"
+        'include-name = ["POST /v1/datasets", "PUT /v1/datasets/{name}"]\n'
         f"checks.negative_data_rejection.expected-statuses = {refusals}"
     )
     done = subprocess.run(
