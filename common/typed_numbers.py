@@ -12,6 +12,7 @@ from common.identifiers import NumberFormat
 from contracts.resident_number import parse_pattern
 
 _CACHE_SIZE = 16
+_CHARACTER_CACHE_SIZE = 8192
 
 _SEPARATOR = r"(?:[._]|\s{0,3}+(?:[-/]\s{0,3}+)?)"
 _BOUNDARY = r"(?!(?<=\d)\d|(?<=[a-z])[a-z])"
@@ -35,13 +36,16 @@ _MARKED = re.compile(r"nonpersonal[:\uff1a] ?\w++(?:[-./]\w++)*+", re.IGNORECASE
 
 
 def find_numbers(patterns: tuple[str, ...], text: str) -> dict[tuple[int, int], str]:
-    """Return the letters and digits of each resident number in a string, by its span."""
-    if not patterns:
+    """Return the letters and digits of each resident number in a string, by its span.
+
+    A search holds the GIL, so scan a long document one string at a time, in a thread.
+    """
+    text = _to_ascii(text)
+    if not patterns or not (matches := list(_compile(patterns).finditer(text))):
         return {}
-    text = text if text.isascii() else "".join(map(_to_ascii, text))
     blanked = _OTHER_VALUES.sub(lambda match: "," * len(match[0]), text)
     numbers = {}
-    for match in _compile(patterns).finditer(text):
+    for match in matches:
         start, end = match.span(1)
         number = "".join(filter(str.isalnum, match[1])).upper()
         # A number can enclose a date of birth, but does not start or end in another value.
@@ -58,7 +62,7 @@ def find_marked_numbers(patterns: tuple[str, ...], text: str) -> set[str]:
 
 def read_number(patterns: tuple[str, ...], text: str) -> str | None:
     """Return the official spelling of a string that is one number, or None if that is unclear."""
-    text = "".join(map(_to_ascii, text))
+    text = _to_ascii(text)
     numbers = set()
     for positions in map(parse_pattern, patterns):
         if (typed := _compile_parts(positions).fullmatch(text.strip())) is not None:
@@ -78,7 +82,12 @@ def mask_numbers(patterns: tuple[str, ...], text: str) -> str:
     return text
 
 
-def _to_ascii(character: str) -> str:
+def _to_ascii(text: str) -> str:
+    return text if text.isascii() else "".join(map(_to_plain_character, text))
+
+
+@lru_cache(maxsize=_CHARACTER_CACHE_SIZE)
+def _to_plain_character(character: str) -> str:
     """Return one character: a plain digit, letter, hyphen or space in place of its variants."""
     if character.isdecimal():
         return str(int(character))

@@ -10,6 +10,7 @@
    patterns can change, and so cannot be part of the derivation.
 """
 
+import sys
 import threading
 from hashlib import sha256
 from typing import NamedTuple
@@ -43,12 +44,15 @@ class DerivedFile(NamedTuple):
 
     data: bytes
     findings: tuple[str, ...]
-    prose: str
+    prose: tuple[str, ...]
 
 
 @cached(
     LRUCache(
-        CACHE_BYTES, getsizeof=lambda file: len(file.data) + len(file.prose) + CACHE_BYTES // 1024
+        CACHE_BYTES,
+        getsizeof=lambda file: sum(
+            map(sys.getsizeof, (file.data, *file.prose)), CACHE_BYTES // 1024
+        ),
     ),
     key=lambda data, *others: sha256(data + repr(others).encode()).digest(),
     lock=threading.Lock(),
@@ -79,7 +83,7 @@ def derive_file(
             f"the published file would be larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish fewer operations.",
         )
-    return DerivedFile(derived, tuple(sorted(first.findings)), ",".join(first.prose))
+    return DerivedFile(derived, tuple(sorted(first.findings)), tuple(first.prose))
 
 
 def select_published(
@@ -107,7 +111,7 @@ def select_published(
         raise FileWithheld(f"has {' and '.join(derived.findings)}")
     if not is_published and sha256(derived.data).digest() != service.description_digest:
         return None
-    if mask_numbers(patterns, derived.prose) != derived.prose:
+    if any(mask_numbers(patterns, text) != text for text in derived.prose):
         raise FileWithheld(
             "has a resident number in its text (remove it; write a case number like "
             "nonpersonal:2027-00123)"

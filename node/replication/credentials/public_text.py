@@ -25,6 +25,7 @@ from contracts.vocabularies import parse_vocabulary
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.genesis import SignedEnrolment, open_enrolment
+from ledger.records import DOCUMENT_BYTES_MAX
 from node.errors import LocalizedText
 
 MASKED_KINDS = frozenset(
@@ -124,7 +125,7 @@ def _describe_error(field: str, number: str) -> LocalizedText:
 
 
 def _parse_document(body: Format, document: bytes | None) -> object:
-    if document is None:
+    if document is None or len(document) > DOCUMENT_BYTES_MAX:  # It is refused for its size.
         return None
     with suppress(Malformed):  # The contract refuses it, and says why.
         if isinstance(body, DatasetOffer):

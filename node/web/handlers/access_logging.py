@@ -45,7 +45,8 @@ async def log_data_access(
     if error is not None:
         raise Problem("invalid-request", f"reason: {error}")
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
-    check_public_text(department, body)  # first, so that a refusal does not depend on `secret`
+    # first, so that a refusal does not depend on `secret`
+    await in_thread(check_public_text, department, body, executor=REQUEST_POOL)
     if await in_thread(_contains_secret, reason, secret, executor=REQUEST_POOL):
         body = AdminEvent(act, body.about, "")
     options = WriteOptions(wait="certified", dry_run=False, key=None)

@@ -19,7 +19,7 @@ from node.web.handlers.problems import Problem
 def check_public_text(
     department: DepartmentContext, body: Format, *, actor: str = "", document: bytes | None = None
 ) -> None:
-    """Raise Problem if a record would put a new resident number on the ledger."""
+    """Raise Problem if a record would put a new resident number on the ledger. Blocks."""
     view = department.node.view()
 
     def list_published() -> Iterator[object]:

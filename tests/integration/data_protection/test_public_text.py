@@ -1,6 +1,8 @@
 """A resident number that staff type into a public text never reaches the ledger."""
 
+import asyncio
 from html import unescape
+from threading import Event
 
 import msgspec
 import pytest
@@ -10,11 +12,14 @@ from support.console_client import console_session
 from support.node_pair import catch_up, run
 from support.table_sharing import describe
 
+from common.typed_numbers import find_numbers
 from contracts.grants import GrantApprove, GrantDecision, get_grant
 from node.admin.commands import main
 from node.admin.dev import _submit
 from node.admin.server.audit_log import AuditLog
+from node.replication.credentials import public_text
 from node.replication.credentials.record_signer import UnsignedRecord
+from node.system.threads import in_thread
 
 pytestmark = pytest.mark.slow
 
@@ -173,5 +178,43 @@ def test_number_that_a_grant_already_has_does_not_stop_its_renewal(tmp_path):
         assert REFUSAL in other.text
         same = await desk.send("POST", path, json=TERMS | {"description": f"about {NUMBER}"})
         assert same.is_success, same.text
+
+    run(tmp_path, scenario)
+
+
+def test_node_answers_while_it_scans_text(tmp_path, monkeypatch):
+    """A leader whose event loop scanned a few large descriptions missed its heartbeats."""
+    scanning, resume = Event(), Event()
+
+    def find_slowly(patterns, text):
+        if text == "a long text":
+            scanning.set()
+            assert resume.wait(10), "the scan blocks the event loop"
+        return find_numbers(patterns, text)
+
+    monkeypatch.setattr(public_text, "find_numbers", find_slowly)
+
+    async def scenario(pair):
+        registry = Caller(pair.provider, "steward")
+        offer = describe(id_number="text") | {"description": "a long text"}
+        hold = GrantDecision(pair.grant_id, "a long text")
+        signed = pair.provider.signer.build(UnsignedRecord("retention.hold", hold, registry.name))
+        for caller, method, path, body in (
+            (registry, "POST", "/v1/datasets?dry_run=true", {"json": offer}),
+            (registry, "POST", "/v1/records", {"content": signed.to_bytes()}),
+            (
+                Caller(pair.consumer, "auditor"),
+                "GET",
+                "/v1/exchanges?case=A&reason=a long text",
+                {},
+            ),
+        ):
+            scanning.clear()
+            resume.clear()
+            request = asyncio.create_task(caller.send(method, path, **body))
+            assert await in_thread(scanning.wait, 10), path
+            assert (await registry.send("GET", "/v1/status")).is_success
+            resume.set()
+            assert (await request).is_success, path
 
     run(tmp_path, scenario)
