@@ -3,6 +3,8 @@
 import re
 from collections.abc import Iterable, Mapping
 
+from node.system.gil import find_in_windows
+
 PLACEHOLDER_HOST = "concordat.invalid"
 PLACEHOLDER_URL = f"https://{PLACEHOLDER_HOST}/"
 """Stands where a format requires a URL. It never resolves (RFC 6761 §6.4)."""
@@ -60,7 +62,7 @@ _NUMBER = re.compile(
 
 def find_identifier(text: str) -> re.Match[str] | None:
     """Find a number that may be a person's. Limits such as 10000000 and 2147483647 are not."""
-    for match in _NUMBER.finditer(text):
+    for match in find_in_windows(_NUMBER, text):
         number = int(re.sub(r"\D", "", match["identifier"] or "0"))
         if all((number + 1) % unit > 1 for unit in (10**5, 2**16)):
             return match
@@ -105,15 +107,18 @@ class Redactor:
     def note_removed(self, text: str) -> None:
         """Record the findings in something that is left out whole."""
         self.redact_credentials(text)
-        if self.is_about_people and (_EXAMPLE_LABEL.search(text) or find_identifier(text)):
+        labels = find_in_windows(_EXAMPLE_LABEL, text)
+        if self.is_about_people and (any(labels) or find_identifier(text)):
             self.findings.add(EXAMPLES)
 
     def redact_credentials(self, text: str) -> str:
         """Remove the user information of URLs, and values that are labelled as credentials."""
-        text, count = _CREDENTIAL.subn(lambda m: f"{m['label']}…" if m["label"] else "", text)
-        if count:
+        kept, start = list[str](), 0
+        for match in find_in_windows(_CREDENTIAL, text):
             self.findings.add(CREDENTIALS)
-        return text
+            kept += text[start : match.start()], f"{match['label']}…" if match["label"] else ""
+            start = match.end()
+        return "".join(kept) + text[start:]
 
     def redact_hosts(self, text: str) -> str:
         """Remove credentials, and replace the service's own hosts."""
@@ -130,7 +135,7 @@ class Redactor:
         """Remove credentials and hosts. In a service about people, also remove examples."""
         kept = text = self.redact_hosts(text)
         if self.is_about_people:
-            example = _EXAMPLE.search(text)
+            example = next(find_in_windows(_EXAMPLE, text), None)
             kept = text[: example.start()].rstrip() if example else text
             kept = "\n\n".join(map(_cut_at_identifier, kept.split("\n\n")))
         if kept != text:

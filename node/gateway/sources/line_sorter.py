@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import IO
 
+from node.system.gil import sort_in_slices
+
 RUN_BYTES = 16 * 1024 * 1024
 """Size of the lines that are sorted in memory at once."""
 
@@ -40,5 +42,5 @@ class LineSorter:
     def _write_run(self) -> None:
         *lines, self._unsorted = self._unsorted.split(b"\n")
         self._runs.append(run := tempfile.TemporaryFile(dir=self._directory))  # noqa: SIM115
-        run.writelines(sorted(line + b"\n" for line in lines))
+        run.writelines(sort_in_slices(line + b"\n" for line in lines))
         run.seek(0)

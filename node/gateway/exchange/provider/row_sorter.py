@@ -14,6 +14,7 @@ from contracts.catalogue import SourceField
 from node.gateway.exchange.messages import CHUNK_BYTES, Row
 from node.gateway.exchange.spool import SpooledResult, row_bytes
 from node.gateway.sources.ordering import rank_row
+from node.system.gil import sort_in_slices
 
 RUN_BYTES = 4 * 1024 * 1024
 """Rows that are sorted in memory at once. The merge then holds one chunk of each such run."""
@@ -37,8 +38,7 @@ class RowSorter:
         for batch in _split(rows, RUN_BYTES):
             if last:
                 runs.append(self._write_run(last))
-            last = batch
-            last.sort(key=self._key)
+            last = list(sort_in_slices(batch, self._key))
         if self._scratch is None:
             return iter(last)
         self._scratch.finish()
