@@ -316,12 +316,10 @@ class AccessLogService:
         period = get_period(self._node.view(), updater.department, number)
         if period is None or not period.indexed_until_ms:
             return AccessLogResponse(log=None, named=(), recent=recent)
+        unopened = self.list_unopened_grants(number)
         log = self.build_access_log(identifiers, number, loop, check_cancelled)
         return AccessLogResponse(
-            log=log,
-            named=self.list_named_accesses(log),
-            unopened_grants=self.list_unopened_grants(number),
-            recent=recent,
+            log=log, named=self.list_named_accesses(log), unopened_grants=unopened, recent=recent
         )
 
     def build_access_log(

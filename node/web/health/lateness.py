@@ -167,11 +167,9 @@ class LatenessMonitor:
                 continue
             count = published = 0
             for number in get_provider_periods(view, name).retained:
-                latest = get_latest_index(view, name, number)
-                published += 0 if latest is None else latest.index.unopened
-                count += indexer.publisher.count_unopened(number)
-                with suppress(Unavailable):  # `_check_missing_indexes` reports it
-                    count += sum(indexer.unindexed.count_unopened(number).values())
+                in_period, on_ledger = self._count_unopened(name, indexer, number)
+                count += in_period
+                published += on_ledger
             text = LocalizedText(
                 "%(count)s of the receipts of %(name)s cannot be opened, so the access logs of "
                 "their periods are incomplete",
@@ -182,6 +180,18 @@ class LatenessMonitor:
                 yield HealthCheck("openings", "warning", text, _REMEDIES["openings"])
             elif count:
                 yield HealthCheck("openings", "ok", text)
+
+    def _count_unopened(self, name: str, indexer: UsageIndexer, period: int) -> tuple[int, int]:
+        """Return a period's number of unopened receipts, and the number that the ledger states."""
+        view = self._node.view()
+        while True:
+            latest = get_latest_index(view, name, period)
+            count = indexer.publisher.count_unopened(period)
+            with suppress(Unavailable):  # `_check_missing_indexes` reports it
+                count += sum(indexer.unindexed.count_unopened(period).values())
+            # A new index moves receipts from the second count to the first, so both can miss them.
+            if get_latest_index(view, name, period) == latest:
+                return count, 0 if latest is None else latest.index.unopened
 
     def _check_missing_indexes(self) -> Iterator[HealthCheck]:
         missing = [

@@ -31,6 +31,7 @@ from node.web.handlers.access_report import build_access_report
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_history import list_exchanges
 from node.web.handlers.recipient_list import build_recipient_list
+from node.web.health.lateness import LatenessMonitor
 from node.web.tokens import Token
 
 pytestmark = pytest.mark.slow
@@ -201,6 +202,45 @@ def test_loss_is_stated_before_the_next_index(
         [check] = (x for x in registry.health.lateness.latest.checks if x.name == "openings")
         assert check.state == "warning" and check.text.startswith("1 of the receipts")
         assert registry.retention.find_overdue_since_ms() is None
+
+    RestorablePair(tmp_path).run(scenario)
+
+
+@pytest.mark.parametrize("reader", ["doctor", "resident"])
+def test_loss_is_stated_while_an_index_takes_it_over(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: str
+) -> None:
+    monkeypatch.setattr(AccessTableUpdater, "run", AsyncMock(return_value=None))
+    monkeypatch.setattr(LatenessMonitor, "run", AsyncMock(return_value=None))
+
+    async def scenario(city: RestorablePair) -> None:
+        await city.look_up(BEN)
+        await city.publish_index()
+        city.back_up(REGISTRY)
+        await city.look_up(ADA)
+        registry = await city.restore(REGISTRY)
+        unindexed, loop = registry.usage_indexer.unindexed, asyncio.get_running_loop()
+        until_ms = get_index(registry).index.until_ms
+        with monkeypatch.context() as patch:  # rebuild the old index, and publish no new one
+            patch.setattr(registry.usage_indexer, "settled_ms", lambda: until_ms)
+            await registry.usage_indexer.poll()
+        await unindexed.poll()
+        count_unopened, published = unindexed.count_unopened, []
+
+        def count_after_a_new_index(period: int) -> dict[bytes, int]:
+            if not published:
+                publishing = asyncio.run_coroutine_threadsafe(city.publish_index(), loop)
+                published.append(publishing.result(30))
+            return count_unopened(period)
+
+        monkeypatch.setattr(unindexed, "count_unopened", count_after_a_new_index)
+        if reader == "doctor":
+            await registry.health.lateness.poll()
+            [check] = (x for x in registry.health.lateness.latest.checks if x.name == "openings")
+            assert check.text.startswith("1 of the receipts")
+        else:
+            assert (await fetch_access_log(city.pair, id_tokens.token(ADA))).is_incomplete
+        assert published == [1]
 
     RestorablePair(tmp_path).run(scenario)
 
