@@ -63,8 +63,9 @@ check: style ## Check formatting, lint rules, types, import layers and the Docke
 test: style ## Run the unit and integration tests, about three minutes (COVERAGE=1 measures coverage of the core packages; TESTS=paths selects some)
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term) $(TESTS)
 
+# By default, files with the fewest tests run last, and one of those takes minutes.
 test-slow: $(STAMP) ## Run the slow integration, application and browser tests
-	$(PYTEST) $(PARALLEL) --dist loadfile -m "slow and not (extended or interop)" $(addprefix --ignore=,$(SIM_TESTS))
+	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "slow and not (extended or interop)" $(addprefix --ignore=,$(SIM_TESTS))
 
 test-sim: $(STAMP) ## Run the deterministic simulation and seeded-bug tests (SEED=1000 is the first of RUNS=30 seeds per mode)
 	$(PYTEST) -n auto --dist worksteal -m "slow and not extended" $(SIM_TESTS)
