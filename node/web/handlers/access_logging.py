@@ -45,8 +45,7 @@ async def log_data_access(
     if error is not None:
         raise Problem("invalid-request", f"reason: {error}")
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
-    # first, so that a refusal does not depend on `secret`
-    await in_thread(check_public_text, department, body, executor=REQUEST_POOL)
+    await check_public_text(department, body)  # first, or a refusal would depend on `secret`
     if await in_thread(_contains_secret, reason, secret, executor=REQUEST_POOL):
         body = AdminEvent(act, body.about, "")
     options = WriteOptions(wait="certified", dry_run=False, key=None)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 
 from contracts.catalogue import get_dataset
 from contracts.emergencies import EmergencyStart
@@ -12,14 +13,18 @@ from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import Record
 from node.replication.credentials.public_text import find_number_error
+from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 
+INLINE_LENGTH_MAX = 4_096
+"""Longer records are scanned in a thread, so that a leader does not miss its heartbeats."""
 
-def check_public_text(
+
+async def check_public_text(
     department: DepartmentContext, body: Format, *, actor: str = "", document: bytes | None = None
 ) -> None:
-    """Raise Problem if a record would put a new resident number on the ledger. Blocks."""
+    """Raise Problem if a record would put a new resident number on the ledger."""
     view = department.node.view()
 
     def list_published() -> Iterator[object]:
@@ -31,18 +36,18 @@ def check_public_text(
         if dataset := get_dataset(view, getattr(terms, "provider", department.name), name):
             yield from (dataset.offer, view.read_description(dataset))
 
-    error = find_number_error(
-        get_patterns(view), body, actor=actor, document=document, published=list_published()
-    )
-    if error is not None:
+    find = partial(find_number_error, get_patterns(view), body, actor=actor, document=document)
+    if len(repr(body)) + len(document or b"") <= INLINE_LENGTH_MAX and find() is None:
+        return
+    if (error := await in_thread(find, published=list_published())) is not None:
         raise Problem("invalid-request", error)
 
 
-def check_signed_text(department: DepartmentContext, record: Record) -> None:
+async def check_signed_text(department: DepartmentContext, record: Record) -> None:
     """Like `check_public_text`, for a record that a client has signed, which nobody can mask."""
     header = record.header
     if (contract := CONTRACTS.get(header.kind)) is not None:
         document = record.attached if contract.attachment_type == "document" else None
         with suppress(Malformed):  # The ledger refuses it, and says why.
             body = decode_body(header)
-            check_public_text(department, body, actor=header.actor, document=document)
+            await check_public_text(department, body, actor=header.actor, document=document)

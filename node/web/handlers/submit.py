@@ -21,7 +21,6 @@ from node.replication.credentials.record_signer import IdempotencyKeyReused, Uns
 from node.replication.replica import ports
 from node.replication.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
-from node.system.threads import in_thread
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_warnings import list_record_warnings
@@ -103,7 +102,7 @@ async def _build_and_submit(
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
     masked = department.signer.mask(draft).body
-    await in_thread(check_public_text, department, masked, document=draft.document)
+    await check_public_text(department, masked, document=draft.document)
     await department.signer.identity.wait_for_record_key()
     try:
         record = department.signer.build(draft, idempotency=idempotency)
@@ -157,7 +156,7 @@ async def submit_signed(
         token, is_stated=not is_sender and actor != OFFLINE_ACTOR, carrier="the record's actor"
     )
     await read_with_catch_up(department, lambda: check_write_scope(department, token, record))
-    await in_thread(check_signed_text, department, record)
+    await check_signed_text(department, record)
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 

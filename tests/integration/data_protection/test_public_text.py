@@ -13,7 +13,9 @@ from support.node_pair import catch_up, run
 from support.table_sharing import describe
 
 from common.typed_numbers import find_numbers
+from contracts.catalogue import get_dataset
 from contracts.grants import GrantApprove, GrantDecision, get_grant
+from ledger.codec import encode
 from node.admin.commands import main
 from node.admin.dev import _submit
 from node.admin.server.audit_log import AuditLog
@@ -182,12 +184,12 @@ def test_number_that_a_grant_already_has_does_not_stop_its_renewal(tmp_path):
     run(tmp_path, scenario)
 
 
-def test_node_answers_while_it_scans_text(tmp_path, monkeypatch):
+def test_node_answers_while_it_scans_long_text(tmp_path, monkeypatch):
     """A leader whose event loop scanned a few large descriptions missed its heartbeats."""
-    scanning, resume = Event(), Event()
+    long_text, scanning, resume = "x" * 2_000, Event(), Event()
 
     def find_slowly(patterns, text):
-        if text == "a long text":
+        if text == long_text:
             scanning.set()
             assert resume.wait(10), "the scan blocks the event loop"
         return find_numbers(patterns, text)
@@ -195,26 +197,32 @@ def test_node_answers_while_it_scans_text(tmp_path, monkeypatch):
     monkeypatch.setattr(public_text, "find_numbers", find_slowly)
 
     async def scenario(pair):
-        registry = Caller(pair.provider, "steward")
-        offer = describe(id_number="text") | {"description": "a long text"}
-        hold = GrantDecision(pair.grant_id, "a long text")
-        signed = pair.provider.signer.build(UnsignedRecord("retention.hold", hold, registry.name))
-        for caller, method, path, body in (
-            (registry, "POST", "/v1/datasets?dry_run=true", {"json": offer}),
-            (registry, "POST", "/v1/records", {"content": signed.to_bytes()}),
-            (
-                Caller(pair.consumer, "auditor"),
-                "GET",
-                "/v1/exchanges?case=A&reason=a long text",
-                {},
-            ),
-        ):
+        desk, registry = Caller(pair.consumer, "steward"), Caller(pair.provider, "steward")
+
+        async def post(caller, path, **body):
             scanning.clear()
             resume.clear()
-            request = asyncio.create_task(caller.send(method, path, **body))
+            request = asyncio.create_task(caller.send("POST", path, **body))
             assert await in_thread(scanning.wait, 10), path
-            assert (await registry.send("GET", "/v1/status")).is_success
+            assert (await caller.send("GET", "/v1/status")).is_success
             resume.set()
-            assert (await request).is_success, path
+            return await request
+
+        offer = describe(id_number="text", name="text", address="text")
+        for field in offer["fields"]:
+            field["meaning"] = long_text
+        assert (await post(registry, "/v1/datasets?skip_source_check=true", json=offer)).is_success
+        await catch_up(pair)
+
+        view = pair.provider.node.view()
+        dataset = get_dataset(view, "registry", "people")
+        document = encode(view.read_description(dataset))
+        change = UnsignedRecord("dataset.change", dataset.offer, registry.name, document=document)
+        signed = pair.provider.signer.build(change).to_bytes()
+        assert (await post(registry, "/v1/records?dry_run=true", content=signed)).is_success
+
+        # A short record with a number is compared with the long description that it refers to.
+        terms = TERMS | {"dataset": "people", "description": NUMBER}
+        assert REFUSAL in (await post(desk, "/v1/grants", json=terms)).text
 
     run(tmp_path, scenario)

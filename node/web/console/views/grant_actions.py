@@ -143,7 +143,7 @@ async def _submit(ctx: PageContext, grant: Grant) -> None:
         target = _get_targets(grant, ctx.department.name).get(action)
         if form.get(f"{action}_target", target) != target:
             raise Problem("edit-conflict", "")
-        await run_sync(check_record, ctx, kind, body)
+        await check_record(ctx, kind, body)
     if action == "approve":
         await _approve(ctx, grant, version)
         return
@@ -186,10 +186,14 @@ async def _approve(ctx: PageContext, grant: Grant, version: int) -> None:
     await approve_grant(ctx.department, ctx.token, grant.grant_id.hex(), options, version, partial)
 
 
-def check_record(ctx: PageContext, kind: str, body: Format) -> None:
-    """Raise Problem if a record would be refused, so that nobody confirms it. Blocks."""
+async def check_record(ctx: PageContext, kind: str, body: Format) -> None:
+    """Raise Problem if a record would be refused, so that nobody confirms it."""
     masked = ctx.department.signer.mask(UnsignedRecord(kind, body, ctx.token.name))
-    check_public_text(ctx.department, masked.body)
+    await check_public_text(ctx.department, masked.body)
+    await run_sync(_check_rules, ctx, kind, body)
+
+
+def _check_rules(ctx: PageContext, kind: str, body: Format) -> None:
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
         refusal = find_dry_run_refusal(ctx.department, view, kind, body, now_ms=now_ms)

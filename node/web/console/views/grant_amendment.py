@@ -63,7 +63,7 @@ async def _submit_amendment(ctx: PageContext, grant: Grant, dataset: Dataset) ->
 
     amendment = build_body(None)
     if is_first_attempt:
-        await run_sync(check_record, ctx, "grant.amend", amendment)
+        await check_record(ctx, "grant.amend", amendment)
     await run_sync(confirm_action, ctx, grant, "amend", amendment.request)
     options = get_write_options(ctx)
     await write(ctx.department, ctx.token, options, kind="grant.amend", body=build_body)
