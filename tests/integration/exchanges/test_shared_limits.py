@@ -120,6 +120,25 @@ def test_limits_hold_exactly_across_added_node_failover_and_restore(tmp_path: Pa
     run(tmp_path, scenario)
 
 
+def test_stopping_node_hands_over_to_a_sibling_whose_restore_it_missed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SharedUsage, "run", lambda _: asyncio.Event().wait())  # nobody polls
+
+    async def scenario(nodes: Siblings) -> None:
+        grants = await Grants().create(nodes, 3)
+        await back_up(nodes, FIRST)
+        await nodes.start(SECOND)
+        assert await grants.use(1) == {1}
+        for name in (FIRST, SECOND):
+            await nodes[name].provider.usage._share()
+        await restore(nodes, FIRST)
+        await nodes.stop(SECOND)
+        assert await grants.use(3) == {2}
+
+    run(tmp_path, scenario)
+
+
 def test_receipts_of_unreachable_node_count_as_rounded_until_it_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

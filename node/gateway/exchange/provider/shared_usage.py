@@ -179,6 +179,8 @@ class SharedUsage:
         with suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(CATCH_UP_S):
                 await self._share()
+                self._responsive = frozenset()  # One may have been restored between two polls.
+                await self._share()
 
     async def _share(self) -> None:
         if self._vault.restore_state.is_locked:
