@@ -63,7 +63,7 @@ check: style ## Check formatting, lint rules, types, import layers and the Docke
 test: style ## Run the unit and integration tests, about three minutes (COVERAGE=1 measures coverage of the core packages; TESTS=paths selects some)
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term) $(TESTS)
 
-# By default, files with the fewest tests run last, and one of those takes minutes.
+# Without --no-loadscope-reorder, files with few tests run last, and one of them takes minutes.
 test-slow: $(STAMP) ## Run the slow integration, application and browser tests
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "slow and not (extended or interop)" $(addprefix --ignore=,$(SIM_TESTS))
 

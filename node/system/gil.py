@@ -20,7 +20,7 @@ LOOKAHEAD_LENGTH_MAX = 1_024
 def sort_in_slices[Item](
     items: Iterable[Item], key: Callable[[Item], Any] = lambda item: item
 ) -> Iterator[Item]:
-    """Like `sorted`. It reads all items before it returns."""
+    """Like `sorted`, but return an iterator. It reads all items before it returns."""
     slices = batched(items, SLICE_ITEMS, strict=False)
     return heapq.merge(*(sorted(each, key=key) for each in slices), key=key)
 

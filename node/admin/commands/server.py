@@ -46,7 +46,7 @@ def run(config_path: Path, log_level: Any) -> None:
     from node.admin.server.main import serve
     from node.admin.server.tracing import export_traces
 
-    gc.freeze()  # or the next collections would examine all that they created
+    gc.freeze()  # so that later collections skip the objects that the imports created
     gc.enable()
     logs.configure(level=log_level)
     config = load_config_as_owner(config_path)

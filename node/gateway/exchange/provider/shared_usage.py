@@ -179,7 +179,8 @@ class SharedUsage:
         with suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(CATCH_UP_S):
                 await self._share()
-                self._responsive = frozenset()  # One may have been restored between two polls.
+                # Treat every sibling as new, since one may have been restored between two polls.
+                self._responsive = frozenset()
                 await self._share()
 
     async def _share(self) -> None:
