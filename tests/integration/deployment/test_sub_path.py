@@ -30,7 +30,7 @@ from support.reverse_proxy import (
 )
 from support.runbook_commands import read_guide
 from support.write_load import offer, wait_for
-from system.browser.helpers import chromium
+from system.browser.helpers import chromium, select_proof
 from system.browser.openid_server import CLIENT_ID, SECRET, openid_provider
 
 pytestmark = pytest.mark.slow
@@ -102,7 +102,7 @@ def test_browser_signs_in_and_loads_everything(proxy: Proxy, tmp_path: Path) -> 
         page.get_by_role("button", name="Sign out").wait_for()
         assert page.url == f"{proxy.url}/console/catalogue/housing/homes?lang=en"
         page.get_by_role("link", name="Verify a proof").last.click()
-        page.locator("#file").set_input_files(proof)
+        select_proof(page, proof)
         page.locator("#result").get_by_text("This proof is valid").wait_for()
         own = [each for each in context.cookies() if each["domain"] == "127.0.0.1"]
         assert [(each["path"], each["secure"]) for each in own] == [(ROOT, True)] * 2

@@ -77,6 +77,13 @@ def confirm(page: Page) -> None:
     page.locator("button[name=confirmed]").click()
 
 
+def select_proof(page: Page, file: Any) -> None:
+    """Select a file to verify. Playwright would not wait for the script that shows the form."""
+    field = page.locator("#file")
+    field.wait_for()
+    field.set_input_files(file)
+
+
 def find_accessibility_violations(page: Page) -> list[str]:
     """Return the page's accessibility violations, including horizontal overflow."""
     from axe_playwright_python.sync_playwright import Axe

@@ -13,7 +13,7 @@ from support.demo_scenes import PURPOSES, play_opening_scenes, read_demo_source
 from support.in_process_cluster import bootstrap_cluster
 
 from node.privacy.access_logs import access_log, portal_grants
-from system.browser.helpers import confirm, open_session
+from system.browser.helpers import confirm, open_session, select_proof
 from system.browser.portal import (
     FREQUENT_INDEXING,
     register_issuer,
@@ -259,7 +259,7 @@ def _decide(page: Page) -> None:
 
 def _upload_invalid_proof(page: Page) -> None:
     file = {"name": "proof.json", "mimeType": "application/json", "buffer": b"a letter"}
-    page.locator("#file").set_input_files(file)  # type: ignore[arg-type]
+    select_proof(page, file)
     page.locator("#result .notice").wait_for()
 
 

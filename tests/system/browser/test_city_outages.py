@@ -24,6 +24,7 @@ from system.browser.helpers import (
     find_accessibility_violations,
     needs_browser,
     open_session,
+    select_proof,
 )
 from system.browser.portal import reload_until
 
@@ -171,7 +172,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None
     check_accessibility(page)
 
     page.goto(f"{town['housing'].url}/verify")
-    page.locator("#file").set_input_files(download.value.path())
+    select_proof(page, download.value.path())
     expect(page.locator("#result")).to_contain_text("Hotel states that City Services Office sent")
 
 

@@ -716,7 +716,7 @@ def test_catalogue_search_finds_dataset_among_many(consoles: Consoles, numbers: 
     assert answer is not None
     assert len(answer.body()) < PAGE_BYTES_MAX
     page.get_by_role("link", name="Next page").click()
-    assert page.get_by_role("row").count() > 50
+    expect(page.get_by_role("row").nth(50)).to_be_attached()
     page.get_by_label("Search").fill(f"sheet {numbers[-1]}")
     page.keyboard.press("Enter")
     page.get_by_role("link", name=f"Sheet {numbers[-1]}").click()

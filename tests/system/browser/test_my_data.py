@@ -24,6 +24,7 @@ from system.browser.helpers import (
     find_accessibility_violations,
     find_phone_problems,
     open_session,
+    select_proof,
 )
 from system.browser.openid_server import ProviderUser
 from system.browser.portal import (
@@ -167,7 +168,7 @@ def test_downloaded_access_log_verifies_at_another_department(
     assert PERSON.id_number not in name and PERSON.name.split()[0].lower() not in name
     other = site.open(base_url=site.cluster["transport"].url)
     other.goto(f"{site.cluster['transport'].url}/verify")
-    other.locator("#file").set_input_files(download.value.path())
+    select_proof(other, download.value.path())
     expect(other.locator("#result")).to_contain_text(
         "including views of this log. This log is complete up to "
     )
@@ -179,7 +180,7 @@ def test_downloaded_access_log_verifies_at_another_department(
     statement |= {"providers": [x | {"indexes": []} for x in statement["providers"]], "grants": []}
     silent = tmp_path / "silent.json"
     silent.write_text(json.dumps(shown, indent=1) + "\n")
-    other.locator("#file").set_input_files(silent)
+    select_proof(other, silent)
     expect(other.locator("#result")).to_contain_text("Accesses to data held by ")
 
 
@@ -204,7 +205,7 @@ def test_pages_show_progress_and_accept_input_while_they_verify(site: MyDataSite
     expect(page.locator("progress")).to_be_hidden()
 
     page.goto("/verify")
-    page.locator("#file").set_input_files(download.value.path())
+    select_proof(page, download.value.path())
     progress = page.get_by_role("progressbar", name="verifying the file").element_handle()
     page.evaluate("resume()")
     expect(page.locator("#result .valid")).to_be_visible()
@@ -304,7 +305,7 @@ def test_whole_history_is_prepared_and_verifies(site: MyDataSite) -> None:
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
-    page.locator("#file").set_input_files(download.value.path())
+    select_proof(page, download.value.path())
     expect(page.locator("#result")).to_contain_text("Periods on the ledger: ")
 
 
@@ -328,7 +329,7 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
-    page.locator("#file").set_input_files(download.value.path())
+    select_proof(page, download.value.path())
     expect(page.locator("#result")).to_contain_text("cannot attribute to a person: 3.")
     expect(page.locator("#result h2")).to_contain_text("This proof is incomplete.")
     assert "is complete" not in page.locator("#result").inner_text()

@@ -22,7 +22,7 @@ from support.grant_situations import (
 from support.mailed_files import MAILINGS
 
 from audit.proofs.build import Prover
-from system.browser.helpers import expect, find_accessibility_violations
+from system.browser.helpers import expect, find_accessibility_violations, select_proof
 from system.browser.sessions import open_anonymous, open_signed_in
 
 pytestmark = pytest.mark.slow
@@ -46,9 +46,7 @@ def proofs(node: DevConsortium) -> dict[str, bytes]:
 
 
 def drop(page: Page, proof: bytes) -> None:
-    page.locator("#file").set_input_files(
-        {"name": "proof.json", "mimeType": "application/json", "buffer": proof}
-    )
+    select_proof(page, {"name": "proof.json", "mimeType": "application/json", "buffer": proof})
 
 
 def test_proofs_are_verified_locally_without_upload(
