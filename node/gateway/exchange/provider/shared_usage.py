@@ -178,7 +178,7 @@ class SharedUsage:
         self._unshared = dict.fromkeys(self._unshared, 0.0)
         with suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(CATCH_UP_S):
-                await self._share()
+                await self._share()  # first, because listing all grants may use up the timeout
                 # Treat every sibling as new, since one may have been restored between two polls.
                 self._responsive = frozenset()
                 await self._share()
