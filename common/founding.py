@@ -19,7 +19,7 @@ from common.number_declaration import (
     translations_option,
 )
 from common.terminal import get_width, print_table, wrap
-from contracts.consortium import SETTINGS, check_genesis
+from contracts.consortium import RULES_SUPPORTED, SETTINGS, check_genesis
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import LedgerError
@@ -151,6 +151,8 @@ def assemble_genesis(
         voters: The departments whose nodes vote. If it is empty, all do.
     """
     voting = [entry for entry in departments if not voters or entry.department in voters]
+    if all(setting.name != "rules" for setting in settings):
+        settings = (*settings, Setting("rules", RULES_SUPPORTED))
     genesis = Genesis(
         version=1,
         title=title,

@@ -14,6 +14,7 @@ from shutil import copy
 
 import msgspec
 
+from contracts.consortium import RULES_SUPPORTED
 from ledger.codec import encode
 from ledger.genesis import (
     EnrolledDepartment,
@@ -86,6 +87,8 @@ def bootstrap_cluster(
         voting = [entry for entry in enrolled if entry.department in voters]
     else:
         voting = enrolled[:voters]
+    if all(setting.name != "rules" for setting in settings):
+        settings = (*settings, Setting("rules", RULES_SUPPORTED))
     genesis = Genesis(
         version=1,
         title="Example City",
