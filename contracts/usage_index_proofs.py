@@ -15,9 +15,10 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct
 
 from contracts.coverage import is_searched
-from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags
+from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags, subjects_root
 from contracts.grants import Grant, get_grant
 from contracts.ledger_reader import read_item
+from contracts.limits import round_up_count
 from contracts.periods import GrantPeriod, get_grant_period
 from contracts.registry import CONTRACTS
 from contracts.state import PROVIDERS_LIST, View, period_grants_list, receipts_list
@@ -82,6 +83,19 @@ class OpenedTags(Format, frozen=True):
     def tags(self) -> list[bytes]:
         """The tags of all groups, sorted."""
         return list_tags(self.groups)
+
+
+def get_matching_tags(
+    first_ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
+) -> Sequence[TagGroup] | None:
+    """Return the opened tags and fields, or None if they are absent or do not match the receipt."""
+    if opening is None:
+        return None
+    tags = opening.tags
+    if receipt.subjects != round_up_count(len(tags)) or len(set(tags)) < len(tags):
+        return None
+    root = subjects_root(first_ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
+    return opening.groups if root == receipt.subjects_root else None
 
 
 class PendingReceipt(NamedTuple):

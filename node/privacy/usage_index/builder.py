@@ -21,7 +21,7 @@ from typing import Any
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
 from contracts.periods import get_period
-from contracts.usage_index_proofs import OpenedTags, PendingReceipt
+from contracts.usage_index_proofs import OpenedTags, PendingReceipt, get_matching_tags
 from ledger.codec import Decoder, Format
 from ledger.errors import Malformed
 from ledger.store_keys import Get
@@ -34,7 +34,6 @@ from node.privacy.usage_index.tree import (
     RECEIPTS_MAX,
     finalize_index,
     get_index_summary,
-    get_matching_tags,
     has_staged,
     iter_pending_batches,
     merge_staged,

@@ -38,10 +38,9 @@ from random import Random
 
 from msgspec.structs import replace
 
-from contracts.exchanges import Receipt, TagGroup, subjects_root
+from contracts.exchanges import Receipt
 from contracts.grants import get_subject_tag_key
 from contracts.ledger_reader import read_item
-from contracts.limits import round_up_count
 from contracts.periods import GrantPeriod, Period
 from contracts.state import View
 from contracts.subjects import tag_from_proof, tag_proof
@@ -185,19 +184,6 @@ def read_receipt(ledger: Get, access: bytes) -> Receipt:
     receipt = read_item(parse_items(attached)[int.from_bytes(access[HASH_BYTES:], "big")])
     assert isinstance(receipt, Receipt), "an index contains only receipts"
     return receipt
-
-
-def get_matching_tags(
-    first_ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
-) -> Sequence[TagGroup] | None:
-    """Return the opened tags and fields, or None if they are absent or do not match the receipt."""
-    if opening is None:
-        return None
-    tags = opening.tags
-    if receipt.subjects != round_up_count(len(tags)) or len(set(tags)) < len(tags):
-        return None
-    root = subjects_root(first_ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
-    return opening.groups if root == receipt.subjects_root else None
 
 
 def stage_batch(

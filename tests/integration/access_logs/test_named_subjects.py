@@ -18,7 +18,7 @@ from support.services import JSON, RegistryService, Reply
 from audit.openings import OpenedGroup, Opening, parse_opening
 from contracts.catalogue import DatasetOffer
 from contracts.services import Operation, Service, SubjectLocator
-from contracts.usage_index_proofs import OpenedTags
+from contracts.usage_index_proofs import OpenedTags, get_matching_tags
 from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit
@@ -26,7 +26,6 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
-from node.privacy.usage_index.tree import get_matching_tags
 
 pytestmark = pytest.mark.slow
 

@@ -32,6 +32,7 @@ from contracts.usage_index_proofs import (
     OmittedAccess,
     OpenedTags,
     VerifiableAccessLog,
+    get_matching_tags,
     parse_tag_keys,
     read_access,
 )
@@ -46,7 +47,6 @@ from node.privacy.usage_index.tree import (
     find_omitted_access,
     get_index_entry,
     get_index_summary,
-    get_matching_tags,
     has_staged,
     iter_pending_batches,
     prove_access_list,
