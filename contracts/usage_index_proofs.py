@@ -7,6 +7,7 @@ Portals and auditors verify what a provider returns with `VerifiableAccessLog`.
 Throughout this module, `ledger` reads the ledger's store.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
@@ -303,6 +304,14 @@ class VerifiableAccessLog(Format, frozen=True):
     def unopened_grant_ids(self) -> list[bytes]:
         """The ids of the covered grants with receipts that are attributed to nobody, sorted."""
         return sorted({item[:HASH_BYTES] for item in self.covered.accesses if any(item[-8:])})
+
+    @property
+    def unopened_counts(self) -> Counter[bytes]:
+        """The number of those receipts, by grant id."""
+        counts = Counter[bytes]()
+        for item in self.covered.accesses:
+            counts[item[:HASH_BYTES]] += read_number(item[-8:])
+        return counts
 
     @property
     def tag_keys(self) -> dict[tuple[bytes, int], bytes]:

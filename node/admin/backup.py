@@ -41,12 +41,7 @@ from ledger.genesis import EnrolmentFile, GenesisFile, parse_genesis_file
 from ledger.timestamps import LATEST_MS, format_time
 from node.admin.age import MAGIC
 from node.admin.archive import Versioned, extract_member, iter_members, sum_sizes, write_archive
-from node.admin.backup_key import (
-    BACKUP_KEY_FILE,
-    AuthenticatedFile,
-    BackupKey,
-    load_backup_key,
-)
+from node.admin.backup_key import AuthenticatedFile, BackupKey, load_backup_key
 from node.admin.init import (
     check_host_port,
     check_names,
@@ -78,6 +73,7 @@ from node.errors import (
     UnsupportedVersion,
 )
 from node.gateway.exchange.vault import Vault, check_vault_exists
+from node.replication.credentials.backup_key import BACKUP_KEY_FILE
 from node.replication.credentials.identity import (
     Identity,
     create_identity,

@@ -15,24 +15,17 @@ from io import SEEK_END, BytesIO
 from pathlib import Path
 from typing import IO, cast
 
-from pyrage import RecipientError, x25519
+from pyrage import x25519
 
-from common.paths import path_exists
-from common.text_files import read_text_file
 from node.admin.age import decrypt_stream, encrypt_stream
 from node.admin.progress import Progress
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
-from node.errors import BackupForged, IdentityInvalid
-from node.system.files import check_private, unavailable, write_atomically
-
-BACKUP_KEY_FILE = "backup.key"
-"""The name of the file in the keys directory."""
-
-MAC_BYTES = 32
+from node.errors import BackupForged
+from node.replication.credentials.backup_key import BACKUP_KEY_FILE, MAC_BYTES, read_backup_key
+from node.system.files import write_atomically
 
 _BLOCK_BYTES = 1024 * 1024
-_SET_KEY_REMEDY = "Run `concordat-node backup-key`, which prompts for the recovery key."
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,41 +52,9 @@ class BackupKey:
         write_atomically(keys / BACKUP_KEY_FILE, content.encode(), mode=0o600)
 
 
-def find_backup_key(config: Config) -> Path:
-    """Return the path of a node's backup key. A hosted department that has none uses its host's."""
-    path = config.path(config.node.keys) / BACKUP_KEY_FILE
-    if config.node.host_backup_key and not path_exists(path):
-        return config.path(config.node.host_backup_key)
-    return path
-
-
 def load_backup_key(config: Config) -> BackupKey:
-    """Load a node's backup key.
-
-    Raises:
-        IdentityInvalid: The file is missing or malformed, or other users have access to it.
-        Unavailable: It cannot be read.
-    """
-    path = find_backup_key(config)
-    try:
-        check_private(path, IdentityInvalid)
-        recipient, mac_key = read_text_file(path).decode("ascii").split()
-        key = BackupKey(x25519.Recipient.from_str(recipient), bytes.fromhex(mac_key))
-        if len(key.mac_key) != MAC_BYTES:
-            raise ValueError
-    except FileNotFoundError:
-        raise IdentityInvalid(
-            f"there is no key for backups: {path} is missing",
-            remedy=(
-                f"{_SET_KEY_REMEDY} Nodes from `concordat-node dev` have none: create one with "
-                "`age-keygen`."
-            ),
-        ) from None
-    except ValueError, RecipientError:
-        raise IdentityInvalid(f"{path} is not a backup key", remedy=_SET_KEY_REMEDY) from None
-    except OSError as error:
-        raise unavailable(error, path) from None
-    return key
+    """Load a node's backup key. Raises the same as `read_backup_key`."""
+    return BackupKey(*read_backup_key(config))
 
 
 class _MacWriter:

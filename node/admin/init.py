@@ -25,10 +25,11 @@ from ledger.genesis import (
 from ledger.statements import NO_LEDGER, enrolment_statement
 from ledger.translations import Translations
 from ledger.types import Identifier
-from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
+from node.admin.backup_key import BackupKey
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, HttpSection, RpcSection, load_config
 from node.errors import ConfigInvalid
+from node.replication.credentials.backup_key import BACKUP_KEY_FILE
 from node.replication.credentials.identity import (
     OFFLINE_KEY_HOLDER,
     Identity,

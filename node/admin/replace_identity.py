@@ -27,7 +27,7 @@ from ledger.genesis import (
     parse_enrolment_file,
 )
 from ledger.text_files import decode_text
-from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
+from node.admin.backup_key import BackupKey
 from node.admin.init import check_host_port, enrol
 from node.admin.ledger_copy import (
     NOT_REQUESTED,
@@ -50,6 +50,7 @@ from node.errors import (
     Unavailable,
 )
 from node.gateway.exchange.vault import MARKER_FILE
+from node.replication.credentials.backup_key import BACKUP_KEY_FILE
 from node.replication.credentials.identity import (
     Identity,
     create_identity,

@@ -11,7 +11,6 @@ from common.founding import matches_fingerprint, print_members
 from common.paths import path_exists
 from common.text_files import read_pem_file
 from ledger.genesis import GenesisFile
-from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
 from node.admin.commands.prompts import (
     print_admission_steps,
@@ -26,6 +25,7 @@ from node.admin.recovery_key import RecoveryKey
 from node.config import Config
 from node.errors import ConfigInvalid
 from node.ownership import become_owner, load_config_as_owner
+from node.replication.credentials.backup_key import BACKUP_KEY_FILE
 from node.replication.credentials.identity import enrolment_path
 
 

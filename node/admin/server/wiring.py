@@ -20,7 +20,7 @@ from node.gateway.exchange.wiring import (
     set_up_bulk_imports,
     set_up_consumer,
     set_up_provider,
-    set_up_tag_keys,
+    set_up_tags,
     set_up_vault,
 )
 from node.gateway.policies.wiring import set_up_auto_approval
@@ -32,6 +32,7 @@ from node.privacy.consent.wiring import set_up_consent
 from node.privacy.oidc.wiring import set_up_issuer_keys
 from node.privacy.retention.wiring import set_up_retention
 from node.privacy.usage_index.wiring import set_up_usage_index
+from node.replication.credentials.backup_key import find_sealing_secret
 from node.replication.credentials.identity import Identity, load_identity
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.lifecycle import Lifecycle
@@ -99,7 +100,8 @@ def _set_up_department(
     sources = _set_up_sources(lifecycle, config, shared.outgoing)
     vault = set_up_vault(lifecycle, config, identity)
     sources.remember_scans(vault.source_scans)
-    tag_keys = set_up_tag_keys(lifecycle, signer, vault)
+    load_secret = partial(find_sealing_secret, config)
+    tag_keys, depositor = set_up_tags(lifecycle, config, signer, vault, load_secret)
     indexer = set_up_usage_index(lifecycle, config, signer, vault, tag_keys)
     access_logs = set_up_access_logs(lifecycle, signer, vault, indexer, tag_keys, issuer_keys)
     consent = set_up_consent(lifecycle, signer, vault, issuer_keys)
@@ -115,6 +117,7 @@ def _set_up_department(
         sources,
         comparison.check_edition,
         tag_keys,
+        depositor,
         access_logs.service,
         consent.lookup,
         shared.admission,

@@ -27,6 +27,7 @@ These three subpackages do not import each other. The docstring of each lists it
 | shedding load when short of CPU  | `admission`                                            |
 | buffering content                | `spool`                                                |
 | secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |
+| surviving a lost disk            | `sealed_copies`                                        |
 | receipts and acknowledgements    | `batcher`, `receipt_lookup`, `external_receipts`       |
 | errors, tracing, background work | `errors`, `span_attributes`, `task_set`                |
 """

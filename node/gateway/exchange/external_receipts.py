@@ -28,6 +28,7 @@ from contracts.exchanges import (
     commitment,
     encode_actor,
     group_tags,
+    list_tags,
     request_commitment,
     subjects_root,
 )
@@ -43,11 +44,15 @@ from contracts.limits import round_up_bytes, round_up_count
 from contracts.periods import period_of
 from contracts.resident_number import get_patterns
 from contracts.state import View
+from contracts.usage_index_proofs import OpenedTags
 from node.gateway.exchange.batcher import ReceiptTerms
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
+from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
+from node.gateway.exchange.sealed_copies.sealer import TaggedReceipt
 from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ProviderEntry
+from node.gateway.exchange.vault.exchange_tags import ExchangeTags
 from node.gateway.exchange.vault.journals import PendingEntry
 from node.gateway.exchange.vault.subject_counts import SubjectLimitExceeded
 from node.gateway.exchange.vault.subjects import TagKey
@@ -149,11 +154,20 @@ def resolve_access(
 class ReceiptPreparer:
     """Prepares the receipts of one provider's external exchanges."""
 
-    def __init__(self, *, node: Node, department: str, vault: Vault, tag_keys: TagKeys) -> None:
+    def __init__(
+        self,
+        *,
+        node: Node,
+        department: str,
+        vault: Vault,
+        tag_keys: TagKeys,
+        depositor: CopyDepositor,
+    ) -> None:
         self._node = node
         self._department = department
         self._vault = vault
         self._tag_keys = tag_keys
+        self._depositor = depositor
 
     def get_usable_grant(self, grant_id: bytes) -> tuple[Grant, Dataset]:
         """Return a grant that this department provides and its dataset, or raise ExchangeRefused.
@@ -196,6 +210,22 @@ class ReceiptPreparer:
             raise ExchangeRefused(error.code, error.detail) from None
         except SubjectLimitExceeded as error:
             raise ExchangeRefused("subjects-exhausted", str(error)) from None
+
+    async def deposit_copies(self, record_id: bytes, receipts: Sequence[PreparedReceipt]) -> None:
+        """Send the sealed copies of a certified record's receipts, before the gateway is told."""
+        by_grant: dict[bytes, list[TaggedReceipt]] = {}
+        for each in receipts:
+            if each.receipt.subjects:
+                entry = each.vault_entry.entry
+                opening = OpenedTags(entry.subjects_blinding, entry.subjects)
+                named = tuple(list_tags(entry.subjects))
+                tags = ExchangeTags(entry.grant_id, entry.subjects_epoch, opening, named)
+                tagged = TaggedReceipt(record_id, each.terms.version, each.receipt, tags)
+                by_grant.setdefault(entry.grant_id, []).append(tagged)
+        for grant_id, tagged_receipts in by_grant.items():
+            grant = get_grant(self._node.executed_view(), grant_id)
+            assert grant is not None, "the grant of a receipt exists"
+            await self._depositor.deposit(grant, tagged_receipts)
 
     def _prepare_all(
         self,

@@ -15,7 +15,7 @@ from contracts.catalogue import VALUES_MAX
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.services import ResponseHead
 from ledger.codec import Decoder, Format
-from ledger.types import DataText, Hash, Natural
+from ledger.types import DataText, Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES
 from node.replication.peers.frames import REQUEST_BYTES_MAX
 from node.system.tracing import TRACEPARENT_PATTERN
@@ -51,11 +51,18 @@ SHARED_CONNECTION_BYTES_MAX = CHUNK_BYTES + 16 * 1024
 NAMED_SUBJECTS_MAX = 2 * VALUES_MAX
 """Maximum number of persons whom one request may name. The release header has a proof for each."""
 
+HEADER_COPY_BYTES_MAX = 8 * 1024
+"""Maximum size of the sealed copy in a release header. A larger one needs a call of its own."""
+
 _PATH_BYTES_MAX = 32 * 32
 _SUBJECT_BYTES_MAX = PROOF_BYTES + _PATH_BYTES_MAX + 48
 
 RELEASE_HEADER_BYTES_MAX = (
-    8_192 + 34 * CHUNKS_MAX + 34 * VALUES_MAX + _SUBJECT_BYTES_MAX * NAMED_SUBJECTS_MAX
+    8_192
+    + HEADER_COPY_BYTES_MAX
+    + 34 * CHUNKS_MAX
+    + 34 * VALUES_MAX
+    + _SUBJECT_BYTES_MAX * NAMED_SUBJECTS_MAX
 )
 
 Value = DataText | int | bool | None
@@ -113,6 +120,33 @@ class SubjectProofs(Format, frozen=True):
     leaves: Annotated[tuple[NamedLeaf, ...], Meta(max_length=NAMED_SUBJECTS_MAX)] = ()
 
 
+class SealedKey(Format, frozen=True):
+    """A private tag key that only the provider's recovery key opens.
+
+    Attributes:
+        sealed: The encrypted seed.
+    """
+
+    public_key: PublicKey
+    sealed: Annotated[bytes, Meta(max_length=64)]
+
+
+class HeaderCopy(Format, frozen=True):
+    """The sealed copy of a receipt's tags, which the consumer stores for the provider.
+
+    Attributes:
+        period: The retention period of the tag key.
+        root: The receipt's `subjects_root`.
+        sealed: The only part of the copy.
+        key: None if the provider's node has no recovery key.
+    """
+
+    period: Natural
+    root: Hash
+    sealed: Annotated[bytes, Meta(max_length=HEADER_COPY_BYTES_MAX)]
+    key: SealedKey | None
+
+
 class ReleaseHeader(Format, frozen=True):
     """The first message of a release.
 
@@ -129,6 +163,7 @@ class ReleaseHeader(Format, frozen=True):
             response in place of the receipt.
         consents: The consumer's node stops delivering the content once one of them ends.
         warnings: What an export leaves out, in English. The receipt does not commit to them.
+        copy: None if the receipt has no tags, or if their copy is sent separately.
     """
 
     receipt_record: Hash
@@ -142,6 +177,8 @@ class ReleaseHeader(Format, frozen=True):
     outcome_record: Hash | None = None
     consents: ConsentSet = NO_CONSENTS
     warnings: Annotated[tuple[Annotated[str, Meta(max_length=500)], ...], Meta(max_length=4)] = ()
+    copy: HeaderCopy | None = None
+    later = (2,)
 
 
 class Resume(Format, frozen=True):

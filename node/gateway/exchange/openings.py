@@ -37,6 +37,7 @@ from ledger.errors import Malformed
 from ledger.timestamps import LATEST_MS
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ConsumerEntry, Entry, ProviderEntry
+from node.gateway.exchange.vault.exchange_tags import ExchangeTags
 from node.replication.storage.ledger_view import LedgerView
 
 
@@ -168,6 +169,14 @@ def list_named_tags(vault: Vault, view: View, exchange_id: bytes) -> tuple[bytes
     if not isinstance(entry, ProviderEntry):
         return ()
     return tuple(sorted(map(tag_from_proof, _get_named_proofs(vault, view, entry).values())))
+
+
+def load_exchange_tags(vault: Vault, view: View, exchange_id: bytes) -> ExchangeTags | None:
+    """Return an exchange's tags with those of the named persons, for a copy. Blocking."""
+    tags = vault.exchange_tags.get(exchange_id)
+    if tags is None or tags.named is not None:
+        return tags
+    return tags._replace(named=list_named_tags(vault, view, exchange_id))
 
 
 def _get_named_proofs(vault: Vault, view: View, entry: ProviderEntry) -> dict[str, bytes]:

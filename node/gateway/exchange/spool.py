@@ -86,10 +86,10 @@ SLOW_CLOSE_BYTES = 16 * 1024 * 1024
 """A larger spool file is closed in a thread, because the system then frees all of its blocks."""
 
 DISK_RESERVE_BYTES = 1024**3
-"""Exports leave this much of the spool's disk free."""
+"""Exports and sealed copies leave this much of the spool's disk free."""
 
 DISK_RESERVE_DIVISOR = 20
-"""Exports leave only 1/n of the disk free if that is less than `DISK_RESERVE_BYTES`."""
+"""They leave only 1/n of the disk free if that is less than `DISK_RESERVE_BYTES`."""
 
 SPILL_PREFIX = "sort-"
 """Starts the name of each directory in which an export sorts the rows of a file, in plaintext."""
@@ -183,19 +183,21 @@ class ExportSpool(Spool):
     def reserve(self, owner: Owner, size_bytes: int) -> None:
         """Reserve space like `Spool.reserve`. Raises Unavailable if the disk is nearly full."""
         if size_bytes > MEMORY_BYTES:
-            self._check_free_space(size_bytes)
+            check_free_space(self._directory, size_bytes, "an export or a document")
         super().reserve(owner, size_bytes)
 
-    def _check_free_space(self, size_bytes: int) -> None:
-        try:
-            disk = shutil.disk_usage(self._directory)
-        except OSError as error:
-            raise unavailable(error, self._directory) from None
-        if disk.free - size_bytes < min(DISK_RESERVE_BYTES, disk.total // DISK_RESERVE_DIVISOR):
-            raise Unavailable(
-                f"{self._directory}: not enough free space for an export or a document",
-                remedy="Free disk space, or move node.spool to a larger disk.",
-            )
+
+def check_free_space(directory: Path, size_bytes: int, what: str) -> None:
+    """Raise `Unavailable` if `what` would use up the reserve of a directory's disk."""
+    try:
+        disk = shutil.disk_usage(directory)
+    except OSError as error:
+        raise unavailable(error, directory) from None
+    if disk.free - size_bytes < min(DISK_RESERVE_BYTES, disk.total // DISK_RESERVE_DIVISOR):
+        raise Unavailable(
+            f"{directory}: not enough free space for {what}",
+            remedy="Free disk space, or move node.spool to a larger disk.",
+        )
 
 
 class SpooledResult:

@@ -2,14 +2,14 @@
 
 The first exchange of personal data under a grant in each retention period generates a random key.
 All nodes of the department use the same key, so that a data subject has the same tag whichever node
-serves a request. The private key leaves a node only for the department's other nodes and in vault
-backups:
+serves a request. The private key leaves a node only for the department's other nodes, in vault
+backups, and sealed under the recovery key (`sealed_copies`):
 
     generate ── store in the vault ── send to the other nodes ── record the public key ── use
 
 1. A node that has missed a key fetches it from its siblings in the background, or on first use.
-2. A key is *lost* once every sibling denies having it. If it is the current one, the node generates
-   another, whose record starts a new epoch.
+2. A key is *lost* while every sibling denies having it, and no sealed copy arrives. If it is the
+   current one, the node generates another, whose record starts a new epoch.
 3. A key is *unavailable* while a sibling that may have it does not respond. A lookup then starts a
    new epoch too, but only one per grant and period, because data subjects count again in each.
 """
@@ -35,6 +35,7 @@ from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.sealed_copies.fetcher import CopyFetcher
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.subjects import TagKey
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
@@ -111,7 +112,10 @@ class TagKeyUnavailable(RpcError):
 class TagKeys:
     """Manages the subject tag keys of the grants that one department provides."""
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, vault: Vault, copies: CopyFetcher
+    ) -> None:
+        self.copies = copies
         self._node = node
         self._author = author
         self._vault = vault
@@ -149,6 +153,7 @@ class TagKeys:
     def clear_cache(self) -> None:
         """Forget the cached keys, some of which may have expired."""
         self._cache.clear()
+        self.copies.sealer.clear_cache()
         self._stored = GenerationalCache(STORED_KEYS_CACHED_MAX)
 
     async def fetch_seed(self, grant_id: bytes, epoch: int, public_key: bytes) -> bytes | None:
@@ -166,7 +171,9 @@ class TagKeys:
         state = grant.get_tag_epoch(epoch)
         if state is None:
             return None
-        seed = await self._fetch_from_peers(SharedKey(public_key, None, grant_id, state.period))
+        seed = await self._recover(
+            grant, epoch, SharedKey(public_key, None, grant_id, state.period)
+        )
         if seed is None and grant.subjects_epoch == epoch:
             await self.get_or_create(grant)
         return seed
@@ -242,7 +249,7 @@ class TagKeys:
         about = {"grant": grant.grant_id.hex(), "epoch": grant.subjects_epoch}
         try:
             request = SharedKey(public_key, None, grant.grant_id, period)
-            seed = seed or await self._fetch_from_peers(request)
+            seed = seed or await self._recover(grant, grant.subjects_epoch, request)
         except TagKeyUnavailable:
             if sum(each.period == period for each in grant.tag_epochs) > 1:
                 raise
@@ -285,6 +292,23 @@ class TagKeys:
                 async for _ in heights:
                     if get_subject_tag_key(self._node.executed_view(), grant_id, epoch):
                         return
+
+    async def _recover(self, grant: Grant, epoch: int, request: SharedKey) -> bytes | None:
+        """Like `_fetch_from_peers`, but then also ask for the key's sealed copy."""
+        silence = None
+        try:
+            if seed := await self._fetch_from_peers(request):
+                return seed
+        except TagKeyUnavailable as error:
+            silence = error
+        try:
+            if await self.copies.fetch_key(grant, epoch):
+                return self._vault.subjects.get_tag_key(request.key)
+        except Unavailable as error:
+            raise RpcError(*describe_unavailable(error)) from None
+        if silence is not None:
+            raise silence
+        return None
 
     async def _fetch_from_peers(self, request: SharedKey) -> bytes | None:
         """Ask all siblings for a key at once, and store it. Return None if they all deny having it.

@@ -18,6 +18,11 @@ from node.gateway.exchange.provider.response_builder import AccessLogSource, Con
 from node.gateway.exchange.provider.server import Provider
 from node.gateway.exchange.provider.shared_usage import USAGE_METHOD
 from node.gateway.exchange.provider.subject_census import COUNTED_TAGS_METHOD
+from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
+from node.gateway.exchange.sealed_copies.fetcher import CopyFetcher
+from node.gateway.exchange.sealed_copies.holder import CopyHolder
+from node.gateway.exchange.sealed_copies.protocol import DEPOSIT_METHOD, FETCH_METHOD
+from node.gateway.exchange.sealed_copies.sealer import Sealer
 from node.gateway.exchange.spool import ExportSpool, Spool
 from node.gateway.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.gateway.exchange.vault import Vault, open_vault
@@ -67,11 +72,32 @@ def set_up_vault(lifecycle: Lifecycle, config: Config, identity: Identity) -> Va
     return vault
 
 
-def set_up_tag_keys(lifecycle: Lifecycle, signer: RecordSigner, vault: Vault) -> TagKeys:
-    """Share the keys for subject tags among the nodes of a department."""
-    tag_keys = TagKeys(node=lifecycle.node, author=signer, vault=vault)
-    lifecycle.add_rpc_handlers({TAG_KEY_METHOD: tag_keys.serve}, department=signer.department)
-    return tag_keys
+def set_up_tags(
+    lifecycle: Lifecycle,
+    config: Config,
+    signer: RecordSigner,
+    vault: Vault,
+    load_secret: Callable[[], bytes | None],
+) -> tuple[TagKeys, CopyDepositor]:
+    """Share the keys for subject tags among a department's nodes, and exchange sealed copies.
+
+    Args:
+        load_secret: See `Sealer`.
+    """
+    node, department = lifecycle.node, signer.department
+    sealer = Sealer(node, vault, load_secret)
+    fetcher = CopyFetcher(node, vault, sealer)
+    depositor = CopyDepositor(node, department, vault, sealer, fetcher)
+    holder = CopyHolder(node, department, vault, config.path(config.node.spool))
+    tag_keys = TagKeys(node=node, author=signer, vault=vault, copies=fetcher)
+    handlers = {
+        TAG_KEY_METHOD: tag_keys.serve,
+        DEPOSIT_METHOD: holder.serve_deposit,
+        FETCH_METHOD: holder.serve_fetch,
+    }
+    lifecycle.add_rpc_handlers(handlers, department=department)
+    lifecycle.add_worker(depositor.run)
+    return tag_keys, depositor
 
 
 def set_up_provider(
@@ -82,6 +108,7 @@ def set_up_provider(
     sources: SourceRegistry,
     check_edition: Callable[[str], None],
     tag_keys: TagKeys,
+    depositor: CopyDepositor,
     access_log: AccessLogSource,
     consents: ConsentSource,
     admission: AdmissionController,
@@ -95,6 +122,7 @@ def set_up_provider(
         check_edition=check_edition,
         vault=vault,
         tag_keys=tag_keys,
+        depositor=depositor,
         access_log=access_log,
         consents=consents,
         admission=admission,

@@ -15,13 +15,15 @@ An auditor gets the same log, and also the deferred accesses (`access_history`).
 
 import asyncio
 import base64
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import chain
 from typing import Annotated, Any, cast
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
@@ -37,7 +39,7 @@ from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import get_period
 from contracts.state import View
-from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
+from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed, untagged_key
 from contracts.usage_index_proofs import (
     ACCESS_LOG_BYTES_MAX,
     SubjectAccessProof,
@@ -52,10 +54,17 @@ from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.gateway.exchange.errors import SignInRefused
 from node.gateway.exchange.openings import queried_subjects
+from node.gateway.exchange.sealed_copies.protocol import RULES_MIN
 from node.gateway.exchange.subject_tags import TagKeys, TagKeyUnavailable
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ConsumerEntry, Entry, ProviderEntry
 from node.gateway.sources.base import Column, Row, Source, SourceUnavailable
+from node.privacy.access_logs.lost_tags import (
+    INTERRUPTED_MAX,
+    InterruptionChecker,
+    LostReceipt,
+    list_lost_receipts,
+)
 from node.privacy.access_logs.recent_accesses import RecentAccesses, RecentAccessFinder
 from node.privacy.oidc.id_token import VerifiedSubject, check_portal_node, verify_id_token
 from node.privacy.oidc.issuer_keys import IssuerKeys
@@ -68,6 +77,7 @@ from node.privacy.usage_index.tree import (
     read_terms,
 )
 from node.replication.peers.rpc import ResponsePart, RpcError
+from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node
 from node.system.lookup_rate_limiter import LOOKUPS_MAX, LookupRateLimiter
 from node.system.threads import CancellationToken, in_thread
@@ -165,12 +175,19 @@ class AccessLogResponse(Format, frozen=True):
         unopened_grants: The disclosed grants with receipts after the log's cutoff that the provider
             cannot open. The next index proves them.
         recent: May repeat accesses in `log`, if an index was published during the request.
+        lost: Unopened receipts that may be interrupted exchanges. They count neither for
+            `unopened_grants` nor against `recent.is_whole`.
+        recovering_grants: The disclosed grants with unopened receipts whose tags may still arrive,
+            or await the next index.
     """
 
     log: VerifiableAccessLog | None
     named: tuple[bytes, ...]
     unopened_grants: tuple[Hash, ...] = ()
     recent: RecentAccesses = RecentAccesses()
+    lost: Annotated[tuple[LostReceipt, ...], Meta(max_length=INTERRUPTED_MAX)] = ()
+    recovering_grants: tuple[Hash, ...] = ()
+    later = (2, 2)
 
 
 DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
@@ -190,6 +207,7 @@ class AccessLogService:
     Attributes:
         portal_rate_limiter: Limits lookups through this department's own portal.
         proof_lock: Lets its portal build only one proof at a time.
+        interruptions: Checks the providers' lost receipts for its portal.
     """
 
     def __init__(
@@ -210,6 +228,7 @@ class AccessLogService:
         self._details_rate_limiter = LookupRateLimiter(DETAILS_REQUESTS_MAX)
         self.portal_rate_limiter = LookupRateLimiter()
         self.proof_lock = asyncio.Lock()
+        self.interruptions = InterruptionChecker()
 
     async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request.
@@ -308,19 +327,80 @@ class AccessLogService:
             load_tag_key=partial(self.load_tag_key, loop=loop),
             is_named=is_named,
         )
+        is_unproven = self._awaits_publication(number)
         try:
-            recent = finder.find(number, loop, check_cancelled)
+            recent = finder.find(number, loop, check_cancelled, with_indexed=is_unproven)
         except Unavailable:
             recent = RecentAccesses()
         # The log is built last, so that a new index causes an overlap and not a gap.
         period = get_period(self._node.view(), updater.department, number)
-        if period is None or not period.indexed_until_ms:
-            return AccessLogResponse(log=None, named=(), recent=recent)
-        unopened = self.list_unopened_grants(number)
-        log = self.build_access_log(identifiers, number, loop, check_cancelled)
-        return AccessLogResponse(
-            log=log, named=self.list_named_accesses(log), unopened_grants=unopened, recent=recent
+        response = AccessLogResponse(log=None, named=(), recent=recent)
+        if is_unproven:
+            return replace(response, recent=replace(recent, is_whole=False))
+        unopened: dict[bytes, int] = {}
+        if period is not None and period.indexed_until_ms:
+            unopened = self._count_unopened(number)
+            log = self.build_access_log(identifiers, number, loop, check_cancelled)
+            response = replace(response, log=log, named=self.list_named_accesses(log))
+        return self._state_losses(response, number, unopened, finder.lost)
+
+    def _awaits_publication(self, period: int) -> bool:
+        """Return True if a department's only node has rebuilt an index that differs. Blocking."""
+        publisher = self._indexer.publisher
+        with suppress(Unavailable), publisher.open_published(period):
+            return False
+        with suppress(Unavailable), publisher.open_searchable(period):
+            return not list_siblings(self._node, self._indexer.unindexed.department)
+        return False
+
+    def _state_losses(
+        self,
+        response: AccessLogResponse,
+        period: int,
+        unopened: dict[bytes, int],
+        unsearched: dict[bytes, int],
+    ) -> AccessLogResponse:
+        """Add the receipts that cannot be opened to a response. Blocking.
+
+        Args:
+            unopened: The number of those after the log's cutoff, by grant id.
+            unsearched: The same for the search of recent accesses.
+        """
+        recovery, log = self._indexer.recovery, response.log
+        lost: list[LostReceipt] = []
+        recovering: list[bytes] = []
+        if self._node.rules >= RULES_MIN:
+            now_ms = self._node.clock.now_ms()
+            lost, recovering = list_lost_receipts(
+                self._node.view(), recovery, period, now_ms=now_ms
+            )
+        if log is not None and log.unopened_grant_ids:
+            lost = self._prove_lost(log, lost)
+            if self._indexer.publisher.is_invalid(period):
+                has_regained = partial(recovery.receipts.has_regained, period)
+                recovering += filter(has_regained, log.unopened_grant_ids)
+        listed = Counter(each.grant_id for each in lost)
+        is_whole = response.recent.is_whole and not Counter(unsearched) - listed
+        return replace(
+            response,
+            unopened_grants=tuple(sorted(Counter(unopened) - listed)),
+            recent=replace(response.recent, is_whole=is_whole),
+            lost=tuple(lost),
+            recovering_grants=tuple(sorted(set(recovering))),
         )
+
+    def _prove_lost(self, log: VerifiableAccessLog, lost: list[LostReceipt]) -> list[LostReceipt]:
+        """Add proofs to the receipts that a log's index has. Blocking. Raises SourceUnavailable."""
+        with suppress(Unavailable), self._indexer.publisher.open_published(log.period) as index:
+            if index.until_ms == log.until_ms:
+                tree, keys = (
+                    open_tree(index.get),
+                    (untagged_key(x.grant_id, x.access) for x in lost),
+                )
+                proofs = (prove_access_list(index.get, key, tree) for key in keys)
+                pairs = zip(lost, proofs, strict=True)
+                return [replace(x, proof=proof) if proof.accesses else x for x, proof in pairs]
+        raise SourceUnavailable("the usage index has just changed", public_detail=_NOT_READY)
 
     def build_access_log(
         self,
@@ -389,14 +469,14 @@ class AccessLogService:
         assert grant is not None, "an indexed grant is in the state"
         return grant
 
-    def list_unopened_grants(self, period: int) -> tuple[bytes, ...]:
-        """Return `AccessLogResponse.unopened_grants`, or raise SourceUnavailable. Blocking."""
+    def _count_unopened(self, period: int) -> dict[bytes, int]:
+        """Count the disclosed grants' unopened receipts that no index covers. Blocking."""
         try:
-            grant_ids = sorted(self._indexer.unindexed.count_unopened(period))
+            counts = self._indexer.unindexed.count_unopened(period)
         except Unavailable as error:
             raise SourceUnavailable(str(error), public_detail=_NOT_READY) from None
         now_ms = self._node.clock.now_ms()
-        return tuple(each for each in grant_ids if is_disclosed(self._get_grant(each), now_ms))
+        return {key: n for key, n in counts.items() if is_disclosed(self._get_grant(key), now_ms)}
 
     def list_named_accesses(self, log: VerifiableAccessLog) -> tuple[bytes, ...]:
         """Return the ids of the newest accesses whose query named the person. Blocking."""

@@ -6,6 +6,7 @@ neither the list, nor its truncation, nor whether it is said to be whole.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Annotated, NamedTuple
@@ -19,12 +20,13 @@ from contracts.subjects import subject_tag
 from contracts.usage_index import ACCESS_ID_BYTES, AccessTerms, is_disclosed
 from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Format
+from ledger.store_keys import Get
 from ledger.types import Hash, Natural
 from ledger.vrf import VrfKey
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.access_table import AccessRow
-from node.privacy.usage_index.tree import get_progress
-from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
+from node.privacy.usage_index.tree import get_progress, iter_indexed_accesses
+from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
@@ -79,6 +81,10 @@ class RecentAccessFinder:
     Args:
         load_tag_key: Like `AccessLogService.load_tag_key`, given a grant id and an epoch.
         is_named: Given an access id and her tags, returns whether the query named her.
+
+    Attributes:
+        lost: By grant id, how many of the searched receipts could not be opened. `find` leaves it
+            to the caller whether they make the result incomplete.
     """
 
     def __init__(
@@ -101,11 +107,21 @@ class RecentAccessFinder:
         self._newest: list[_Match] = []
         self._is_exhaustive = False
         self._has_more = False
+        self.lost: dict[bytes, int] = {}
 
     def find(
-        self, number: int, loop: asyncio.AbstractEventLoop, check_cancelled: Callable[[], None]
+        self,
+        number: int,
+        loop: asyncio.AbstractEventLoop,
+        check_cancelled: Callable[[], None],
+        *,
+        with_indexed: bool = False,
     ) -> RecentAccesses:
-        """Search a period. Blocking. Raises Unavailable if the vault or index cannot be read."""
+        """Search a period. Blocking. Raises Unavailable if the vault or index cannot be read.
+
+        Args:
+            with_indexed: Also list what the index has, because that cannot be proven at the moment.
+        """
         provider, disclosed_ms = self._updater.department, self._updater.disclosed_ms()
         period = get_period(self._node.view(), provider, number)
         if period is None:
@@ -121,7 +137,7 @@ class RecentAccessFinder:
                 if not is_searched(grant):
                     continue
                 if is_disclosed(grant, disclosed_ms) and not serves_my_data(view, grant):
-                    self._search(grant, used, get_progress(index.get, grant.grant_id, used).line)
+                    self._search(grant, used, index.get, with_indexed=with_indexed)
         accesses = []
         for time_ms, grant_id, row in self._newest:
             is_named = self._is_named(row.access, self._tags)
@@ -136,13 +152,17 @@ class RecentAccessFinder:
         except TimeoutError:
             return False
 
-    def _search(self, grant: Grant, used: GrantPeriod, first_line: int) -> None:
+    def _search(self, grant: Grant, used: GrantPeriod, index: Get, *, with_indexed: bool) -> None:
         """Add the person's accesses under a grant, from its first line that is not indexed."""
         grant_id = grant.grant_id
+        first_line = get_progress(index, grant_id, used).line
         table = self._vault.get_access_table(self._node.ledger_id, used.number)
         cursor = table.get_cursor(grant_id)
-        self._is_exhaustive &= cursor.complete_from_line <= first_line
-        if cursor.local_position <= (first_line, 0):
+        if count := count_unindexed_losses(index, grant_id, used, cursor):
+            self.lost[grant_id] = count
+        else:
+            self._is_exhaustive &= cursor.complete_from_line <= first_line
+        if cursor.local_position <= (first_line, 0) and not with_indexed:
             return
         lines = range(first_line, grant.receipts.count)
         identifiers = set(self._identifiers)
@@ -162,6 +182,9 @@ class RecentAccessFinder:
                 self._tags.add(tag)
                 rows = table.find_last(Scope(grant_id, state.period), tag, RECENT_ACCESSES_MAX + 1)
                 self._add([_Match(row.time_ms, grant_id, row) for row in rows if row.line in lines])
+                indexed = iter_indexed_accesses(index, grant_id + tag) if with_indexed else ()
+                newest = deque(indexed, RECENT_ACCESSES_MAX + 1)
+                self._add([_Match(x.time_ms, grant_id, AccessRow(0, *x)) for x in newest])
 
     def _add(self, matches: Sequence[_Match]) -> None:
         distinct = dict.fromkeys((*self._newest, *matches))  # the table may have a row twice

@@ -6,12 +6,13 @@ also throttled, so that it does not slow down exchanges, unless somebody is wait
 
 A provider's node keeps a copy of the tags that it fetches from the department's other nodes. They
 therefore survive the loss or the restore of the node that served the exchange. The copy says which
-of the persons the request named, but the query stays at that node.
+of the persons the request named, but the query stays at that node. What none of these nodes has is
+fetched from the sealed copies (`recovery`).
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import cache, partial
@@ -29,6 +30,7 @@ from ledger.types import Hash
 from node.errors import Unavailable
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.exchange_tags import ExchangeTags
+from node.privacy.usage_index.recovery import TagRecovery
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.privacy.usage_index.tree import (
     RECEIPTS_MAX,
@@ -129,15 +131,17 @@ class IndexBuilder:
         department: str,
         vault: Vault,
         stores: IndexStores,
+        recovery: TagRecovery,
         responded_s: dict[bytes, float],
     ) -> None:
         self._node = node
         self._department = department
         self._vault = vault
         self._stores = stores
+        self._recovery = recovery
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="indexing")
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._pending_calls: set[Future[bytes | None]] = set()
+        self._pending_calls: set[Future[Any]] = set()
         self._stopping = Event()
         self._outages_s: dict[bytes, tuple[float, float]] = {}  # by node: first and last failure
         self._responded_s = responded_s
@@ -239,11 +243,38 @@ class IndexBuilder:
         *,
         local_only: bool = False,
     ) -> list[OpenedTags | None]:
-        """Like `collect_openings`, but a provider also stores the tags that it lacks. Blocking."""
+        """Like `collect_openings`, but a provider also tries sealed copies. Blocking.
+
+        It stores the tags that it lacked, and lists the receipts that remain unopened.
+
+        Args:
+            local_only: Do not call the provider's other nodes, and list nothing.
+        """
         items = [each.receipt for each in receipts]
-        openings = self.collect_openings(provider, period, items, local_only=local_only)
-        if provider == self._department and list_siblings(self._node, provider):
+        if provider != self._department:
+            openings = self.collect_openings(provider, period, items)
+            return [None if each is None else each.opening for each in openings]
+        outage = None
+        try:
+            openings = self.collect_openings(provider, period, items, local_only=local_only)
+        except PeerUnavailable as error:  # the sealed copies may make up for that node
+            openings, outage = (
+                self.collect_openings(provider, period, items, local_only=True),
+                error,
+            )
+        pairs = zip(receipts, openings, strict=True)
+        lost = [each for each, opening in pairs if each.receipt.subjects and opening is None]
+        found, silent = self._wait_for(self._recovery.fetch(lost)) if lost else ({}, set())
+        for position, each in enumerate(receipts):
+            if (tags := found.get(each.access)) is not None:
+                openings[position] = SharedTags(tags.opening, tags.named or ())
+        if found or list_siblings(self._node, provider):
             self._vault.exchange_tags.put_copies(self._iter_new_tags(receipts, openings))
+            self._vault.exchange_tags.recoveries += bool(found)
+        if (lost := [each for each in lost if each.access not in found]) and not local_only:
+            if outage is not None:
+                raise outage
+            self._recovery.add_lost(period, lost, silent)
         return [None if each is None else each.opening for each in openings]
 
     def _iter_new_tags(
@@ -373,10 +404,15 @@ class IndexBuilder:
             except TimeoutError:
                 raise PeerUnavailable(f"{provider} is slow; continuing at the next poll") from None
 
+        return self._wait_for(call())
+
+    def _wait_for[Result](self, coroutine: Coroutine[None, None, Result]) -> Result:
+        """Run a coroutine on the event loop, unless the node is stopping. Blocking."""
         assert self._loop is not None, "`run` has set the loop"
         if self._stopping.is_set():
+            coroutine.close()
             raise Unavailable("the node is stopping")
-        pending = asyncio.run_coroutine_threadsafe(call(), self._loop)
+        pending = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         self._pending_calls.add(pending)
         try:
             return pending.result()

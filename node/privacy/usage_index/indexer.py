@@ -11,7 +11,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import cache, partial
 from pathlib import Path
 
@@ -20,15 +20,15 @@ import structlog
 from audit.proofs.build import Unprovable
 from contracts.consortium import get_node, get_serving_department
 from contracts.grants import get_grant
-from contracts.periods import get_cutoff_ms, get_grant_period
-from contracts.usage_index import get_latest_index, is_disclosed, must_recount
+from contracts.periods import get_cutoff_ms, get_grant_period, get_provider_periods
+from contracts.usage_index import get_latest_index, is_disclosed, must_recount, untagged_key
 from ledger.codec import Format, encode_for_peer
 from ledger.errors import LedgerError
 from ledger.tree import hashes_of
 from ledger.types import HASH_BYTES
 from node.errors import Unavailable
 from node.gateway.exchange.batcher import TIMEOUT_S
-from node.gateway.exchange.openings import list_named_tags
+from node.gateway.exchange.openings import load_exchange_tags
 from node.gateway.exchange.subject_tags import TagKeys
 from node.gateway.exchange.vault import Vault
 from node.privacy.usage_index.builder import (
@@ -39,9 +39,10 @@ from node.privacy.usage_index.builder import (
 )
 from node.privacy.usage_index.publisher import IndexPublisher
 from node.privacy.usage_index.recounter import IndexRecounter
+from node.privacy.usage_index.recovery import TagRecovery
 from node.privacy.usage_index.schedule import list_due_recounters
 from node.privacy.usage_index.stores import IndexStores, StoreId
-from node.privacy.usage_index.tree import read_for_peer
+from node.privacy.usage_index.tree import get_index_entry, read_for_peer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replication.peers.rpc import PeerUnavailable, ResponsePart, RpcError, SingleRequestGuard
@@ -83,7 +84,8 @@ class UsageIndexer:
         self._vault = vault
         name = author.department
         self._stores = IndexStores(directory, node.view, node.alarms)
-        create_builder = partial(IndexBuilder, node, name, vault, self._stores, responded_s={})
+        self.recovery = TagRecovery(node, vault, tag_keys.copies)
+        create_builder = partial(IndexBuilder, node, name, vault, self._stores, self.recovery, {})
         self._builder = create_builder()
         self._recounter = IndexRecounter(node, name, self._stores, self._builder, self._submit)
         self.publisher = IndexPublisher(
@@ -114,11 +116,35 @@ class UsageIndexer:
         """
         self._recounter.clear_expired_alarms()
         async with self._poll_lock:
+            await self._retry_lost_tags()
             if not await in_thread(self._list_jobs):
                 return None
             if await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
                 return None  # this node may be missing blocks
             return await self._run_jobs(await in_thread(self._list_jobs))
+
+    async def _retry_lost_tags(self) -> None:
+        """Ask again for lost tags, and have the indexes and tables rebuilt that lack any."""
+        if not self._node.has_caught_up or self._vault.restore_state.is_locked:
+            return
+        retained = get_provider_periods(self._node.view(), self._author.department).retained
+        for period, grant_id in await self.recovery.list_due(list(retained)):
+            self.recovery.silent.discard((period, grant_id))
+            with suppress(*_EXPECTED_ERRORS):  # a sibling is down, or the vault raises its alarm
+                await self._retry_grant(period, grant_id)
+
+    async def _retry_grant(self, period: int, grant_id: bytes) -> None:
+        recovery, builder, after = self.recovery, self._builder, b""
+        while batch := await in_thread(recovery.read_batch, period, grant_id, after):
+            tags = await builder.run(builder.open_receipts, self._author.department, period, batch)
+            if regained := [each for each, found in zip(batch, tags, strict=True) if found]:
+                await in_thread(self.publisher.invalidate, period)
+                await self.unindexed.rewind(period, grant_id)
+                await in_thread(recovery.receipts.mark_regained, period, regained)
+            if (period, grant_id) in recovery.silent:
+                return
+            after = batch[-1].access
+        recovery.settle(period, grant_id)
 
     async def update_restored_indexes(self) -> None:
         """Bring the indexes from a ledger copy up to date, at full speed and newest first."""
@@ -173,6 +199,11 @@ class UsageIndexer:
                     )
         self._last_errors = errors
         return 0.0 if unfinished else None
+
+    def is_counting_losses(self) -> bool:
+        """Return True if the vault may lack tags, and the node cannot say how many. Blocking."""
+        has_lost = self.recovery.is_active or bool(self._vault.restore_state.list_gaps())
+        return has_lost and self.unindexed.is_starting()
 
     def settled_ms(self) -> int:
         """Return the time up to which receipts are final, or 0 without a certified block.
@@ -268,22 +299,21 @@ class UsageIndexer:
 
         @cache
         def may_open(grant_id: bytes, epoch: int) -> bool:
-            if until_ms is None:
-                return True
+            assert until_ms is not None, "only a recounter is restricted"
             grant, used = get_grant(view, grant_id), get_grant_period(view, grant_id, period)
             if grant is None or used is None:
                 return False
             return epoch in used.epochs and is_disclosed(grant, until_ms)
 
         def share(exchange_id: bytes) -> SharedTags | None:
+            if until_ms is None:
+                tags = load_exchange_tags(self._vault, view, exchange_id)
+                return None if tags is None else SharedTags(tags.opening, tags.named or ())
             tags = self._vault.exchange_tags.get(exchange_id)
             if tags is None or not may_open(tags.grant_id, tags.epoch):
                 return None
-            if until_ms is not None:
-                return SharedTags(tags.opening)
-            if tags.named is not None:
-                return SharedTags(tags.opening, tags.named)
-            return SharedTags(tags.opening, list_named_tags(self._vault, view, exchange_id))
+            is_newer = self._is_newer_than_index(period, tags.grant_id, exchange_id)
+            return None if is_newer else SharedTags(tags.opening)
 
         response: list[SharedTags | None] = []
         size = 0
@@ -293,6 +323,14 @@ class UsageIndexer:
             if size > RESPONSE_TARGET_BYTES:
                 break
         return encode_for_peer(tuple(response), self._node.rules)
+
+    def _is_newer_than_index(self, period: int, grant_id: bytes, exchange_id: bytes) -> bool:
+        """Return True for tags that the published index lacks, and that would fail its recount."""
+        if (access := self.recovery.receipts.get_regained(period, grant_id, exchange_id)) is None:
+            return False
+        with suppress(Unavailable), self.publisher.open_published(period) as index:
+            return bool(get_index_entry(index.get, untagged_key(grant_id, access)).accesses.count)
+        return False
 
     async def _submit(self, kind: str, body: Format) -> None:
         """Submit a record, unless another node of the department was first.

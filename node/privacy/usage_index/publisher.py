@@ -16,6 +16,7 @@ from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable
 from node.gateway.exchange.vault import Vault
+from node.gateway.exchange.vault.progress import Progress
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.stores import IndexStores, StoreId
 from node.privacy.usage_index.tree import get_index_summary, has_staged
@@ -83,8 +84,45 @@ class IndexPublisher:
             period
             for period in reversed(periods)
             if period.indexed_until_ms <= until_ms and not period.has_expiry_since(until_ms)
-            if self._is_due(period, until_ms) or period.number in unmatched
+            if self._is_due(period, until_ms)
+            or period.number in unmatched
+            or self._needs_rebuild(period, until_ms)
         ]
+
+    def invalidate(self, period: int) -> None:
+        """Have a period's index built again, because lost tags have turned up. Blocking.
+
+        A store with a published index serves until the next cutoff. Any other is removed at once.
+        """
+        for store_id in self._stores.list_ids(self._department, period):
+            with self._stores.open(store_id) as store:
+                if not get_index_summary(store.get)[1]:
+                    continue
+                snapshot = self._snapshots.get(store_id)
+                is_published = self._match_published(period, store.snapshot_getter()) or (
+                    snapshot and self._match_published(period, snapshot.get)
+                )
+            if not is_published:
+                self._remove(store_id)
+            elif store_id.first_cutoff_ms > self._get_invalid_until_ms(period):
+                self._vault.progress.put(_name_job(period), Progress(store_id.first_cutoff_ms))
+
+    def is_invalid(self, period: int) -> bool:
+        """Return True if the store of a period's published index is to be replaced. Blocking."""
+        return any(self._list_invalid(period))
+
+    def _list_invalid(self, period: int) -> list[bool]:
+        """Return for each of a period's stores, newest first, whether `invalidate` affects it."""
+        until_ms = self._get_invalid_until_ms(period)
+        store_ids = self._stores.list_ids(self._department, period) if until_ms else []
+        return [each.first_cutoff_ms <= until_ms for each in store_ids]
+
+    def _get_invalid_until_ms(self, period: int) -> int:
+        return self._vault.progress.get(_name_job(period)).seen_count
+
+    def _needs_rebuild(self, period: Period, until_ms: int) -> bool:
+        earlier_ms = max(period.indexed_until_ms, self._get_invalid_until_ms(period.number))
+        return until_ms > earlier_ms and self.is_invalid(period.number)
 
     def _is_due(self, period: Period, until_ms: int) -> bool:
         if period.is_index_due(until_ms):
@@ -142,6 +180,8 @@ class IndexPublisher:
         if not existing or period.has_expiry_since(existing[0].first_cutoff_ms):
             return StoreId(self._department, period.number, until_ms)
         store_id = existing[0]
+        if self._needs_rebuild(period, until_ms) and self._list_invalid(period.number)[0]:
+            return store_id._replace(first_cutoff_ms=until_ms)
         if store_id not in self._snapshots:
             with ExitStack() as context:
                 store = context.enter_context(self._stores.open(store_id))
@@ -293,3 +333,8 @@ class IndexPublisher:
     def _release_snapshot(self, store_id: StoreId) -> None:
         if (snapshot := self._snapshots.pop(store_id, None)) is not None:
             snapshot.context.close()
+
+
+def _name_job(period: int) -> bytes:
+    """Name the `Progress` that has the first cutoff of a period's latest invalid store."""
+    return b"invalid-index" + period.to_bytes(8)

@@ -64,6 +64,7 @@ from node.replication.runtime.department_rpc import list_siblings
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView
 from node.replication.storage.scope_schedule import Scope
+from node.system.threads import in_thread
 
 UPDATE_INTERVAL_S, DEFERRED_INTERVAL_S = 15.0, 60.0
 """Seconds between the starts of two updates, of the disclosed and of the deferred grants."""
@@ -212,10 +213,17 @@ class AccessTableUpdater:
         if await self._tag_keys.fetch_missing(missing) and has_ended:
             self._periods_with_keys.add(number)
 
-    def is_counting_losses(self) -> bool:
-        """Return True if the vault was restored, and `count_unopened` may be too low. Blocking."""
-        has_counted = all(each.has_counted for each in self._partitions)
-        return not has_counted and bool(self._vault.restore_state.list_gaps())
+    def is_starting(self) -> bool:
+        """Return True until the first update has ended, before which `count_unopened` is low."""
+        return not all(each.has_counted for each in self._partitions)
+
+    async def rewind(self, number: int, grant_id: bytes) -> None:
+        """Add a grant's receipts again, because lost tags have turned up."""
+        table = self._vault.get_access_table(self._node.ledger_id, number)
+        async with self._deferred.lock, self._disclosed.lock:
+            await in_thread(table.append, (), {grant_id: AccessCursor()})
+            for each in self._partitions:
+                each.finished.pop(number, None)
 
     def count_unopened(self, number: int) -> dict[bytes, int]:
         """Count a period's unopened receipts that no index covers yet, by grant id. Blocking.

@@ -28,9 +28,9 @@ from contracts.dataset_lifecycle import is_offered
 from contracts.emergencies import EmergencyStart
 from contracts.governance import Proposal, parse_proposal
 from contracts.grants import Grant, GrantRequest, parse_grant
-from contracts.ledger_reader import ITEM_TYPES, read_item
+from contracts.ledger_reader import ITEM_TYPES, GrantTracker, read_item
 from contracts.registry import decode_body, list_grant_ids
-from contracts.state import dataset_versions_list, grant_key, proposal_key
+from contracts.state import dataset_versions_list, grant_events_list, grant_key, proposal_key
 from contracts.state_machine import Tip, parse_tip
 from ledger import store_keys
 from ledger.attachments import parse_items
@@ -201,6 +201,17 @@ class LedgerView:
             return record
 
         return KeyRange(self.reader, self.list_items(name).prefix, load)
+
+    def read_grant_terms(self, grant: Grant, version: int) -> GrantRequest:
+        """Return the terms of one of a grant's approved versions."""
+        if version == grant.version:
+            return grant.request
+        tracker = GrantTracker()
+        for record in self.listed_records(grant_events_list(grant.grant_id)):
+            tracker.apply(record.signed)
+        terms = tracker.get_version(grant.grant_id, version)
+        assert terms is not None, "an approved version was requested"
+        return terms
 
     def read_listed_record(self, name: bytes, number: int) -> StoredRecord:
         """Return one of `listed_records`, counting from 0. The store must have it."""

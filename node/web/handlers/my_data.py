@@ -64,6 +64,7 @@ from node.system.threads import REQUEST_POOL, CancellationToken, in_thread
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.my_data_failures import explain_failure
+from node.web.handlers.my_data_losses import assess_losses
 from node.web.handlers.my_data_scope import describe_person, list_uncovered
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import wait_until_certified
@@ -75,6 +76,7 @@ from node.web.handlers.schemas.my_data import (
     GrantNotice,
     HoldNotice,
     IndexView,
+    InterruptedView,
     MissingView,
     PeriodView,
     PersonView,
@@ -120,6 +122,7 @@ class AccessList(NamedTuple):
     notices: list[GrantNotice]
     missing: list[str]
     uncovered: list[UncoveredDataset]
+    interrupted: list[InterruptedView]
 
 
 async def get_access_log(
@@ -181,6 +184,7 @@ async def list_accesses(
     entries: list[AccessLogEntry] = []
     notices: dict[str, GrantNotice] = {}
     missing: set[str] = set()
+    interrupted: list[InterruptedView] = []
     for period in periods.summarize():
         if period.end_ms <= since_ms or (until_ms is not None and until_ms <= period.start_ms):
             continue
@@ -193,10 +197,13 @@ async def list_accesses(
         for notice in await in_thread(_load_notices, department, logs, executor=REQUEST_POOL):
             notices[notice.grant_id] = notice
         missing.update(each.provider for each in results if each.missing is not None)
+        interrupted += (each.interrupted for each in results if each.interrupted is not None)
         if log.has_more or len(entries) >= ENTRIES_MAX:
             break
     uncovered = await list_uncovered(department, since_ms=since_ms)
-    return AccessList(entries[:ENTRIES_MAX], list(notices.values()), sorted(missing), uncovered)
+    return AccessList(
+        entries[:ENTRIES_MAX], list(notices.values()), sorted(missing), uncovered, interrupted
+    )
 
 
 class History(NamedTuple):
@@ -350,6 +357,7 @@ class _ProviderResult:
     missing: MissingView | None = None
     named: frozenset[bytes] = frozenset()
     recent: RecentAccesses = field(default_factory=RecentAccesses)
+    interrupted: InterruptedView | None = None
 
     @property
     def is_excluded(self) -> bool:
@@ -378,6 +386,7 @@ class _ProviderResult:
             title=_title(state, self.provider),
             index=index,
             missing=self.missing,
+            interrupted=self.interrupted,
         )
 
 
@@ -486,13 +495,20 @@ def _build_result(
 ) -> _ProviderResult:
     """Return the accesses and the gaps of a verified response. Blocks."""
     log, recent = response.log, _select_recent(department, provider, period, response)
+    try:
+        losses = assess_losses(department, provider, response)
+    except LedgerError as error:
+        return _failed_result(provider, "malformed-response", str(error))
+    recent = replace(recent, is_whole=recent.is_whole and not losses.has_recent_gap)
     if log is None:
         missing = explain_failure("not-ready", f"{provider} responded without a usage index")
-        return _ProviderResult(provider, missing=missing, recent=recent)
+        return _ProviderResult(provider, None, missing, frozenset(), recent, losses.interrupted)
     gap = _find_gap(department, provider, period, log.until_ms, is_exhaustive=is_exhaustive)
     if gap is None or not is_exhaustive:
-        gap = _find_unopened(department, provider, log, response.unopened_grants) or gap
-    return _ProviderResult(provider, log, gap, frozenset(response.named), recent)
+        gap = losses.gap or gap
+    return _ProviderResult(
+        provider, log, gap, frozenset(response.named), recent, losses.interrupted
+    )
 
 
 def _select_recent(
@@ -518,27 +534,6 @@ def _select_recent(
                 _iter_accesses(view, each.grant_id, [access], None)
             )
     return replace(response.recent, accesses=tuple(selected), is_whole=is_exhaustive)
-
-
-def _find_unopened(
-    department: DepartmentContext,
-    provider: str,
-    log: VerifiableAccessLog,
-    unindexed: Sequence[bytes],
-) -> MissingView | None:
-    """Return the gap left by receipts that a provider cannot open, or None. Blocks."""
-    view = department.node.view()
-    index = get_index(view, provider, log.period, log.until_ms)
-    grants = (get_grant(view, x) for x in {*log.unopened_grant_ids, *unindexed})
-    consumers = {each.consumer for each in grants if each and each.request.provider == provider}
-    if not consumers and not (index and index.index.unopened):
-        return None
-    return MissingView(
-        code="receipts-unopened",
-        detail=f"{provider} cannot tell whom some of the accesses in this period concerned",
-        remedy="Ask the departments that made these accesses whether they hold the person's data.",
-        consumers=sorted(consumers),
-    )
 
 
 def _find_gap(

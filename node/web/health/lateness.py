@@ -16,7 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from contracts.consortium import get_setting, is_retired
+from contracts.consortium import get_member, get_setting, is_retired
+from contracts.grants import get_grant
 from contracts.periods import (
     Period,
     get_cutoff_after_ms,
@@ -29,6 +30,7 @@ from contracts.usage_index import IndexState, get_index, get_latest_index, get_r
 from contracts.usage_index_proofs import iter_providers
 from ledger.timestamps import format_date, format_time
 from node.errors import LocalizedText, Unavailable
+from node.gateway.exchange.sealed_copies.protocol import RULES_MIN, get_holder
 from node.privacy.retention.enforcer import RetentionEnforcer
 from node.privacy.usage_index.indexer import UsageIndexer
 from node.privacy.usage_index.schedule import (
@@ -46,7 +48,7 @@ INTERVAL_S = 60.0
 """Time between measurements. Each reads one state value per period and a few per grant."""
 
 RECOVERY_INTERVAL_S = 5.0
-"""Time between measurements while a restored node counts what it has lost."""
+"""Time between measurements while a node counts or fetches what it has lost."""
 
 MARGIN_MS = 60_000
 """Allows for the jobs' polling, which matters only if the index interval is very short."""
@@ -63,6 +65,10 @@ _REMEDIES = {
     "openings": LocalizedText(
         "If another node of the department is down, start it. Otherwise tell the data protection "
         "officer. The next usage index states the loss on the ledger."
+    ),
+    "no-key": LocalizedText("Run `concordat-node backup-key`, and enter the recovery key."),
+    "wrong-key": LocalizedText(
+        "Run `concordat-node backup-key`, and enter the recovery key that the lost node used."
     ),
     "destruction": LocalizedText(
         "Fix the `usage-index` check first. Then search the node's log for `background task "
@@ -125,10 +131,11 @@ class LatenessMonitor:
             return 1.0
         counting = await in_thread(self._list_counting_departments)
         self.latest = await in_thread(self._measure, counting)
-        return RECOVERY_INTERVAL_S if counting else None
+        is_recovering = any(x.name == "openings" and x.state != "ok" for x in self.latest.checks)
+        return RECOVERY_INTERVAL_S if is_recovering else None
 
     def _list_counting_departments(self) -> list[str]:
-        return [x.name for x in self.departments if x.indexer.unindexed.is_counting_losses()]
+        return [x.name for x in self.departments if x.indexer.is_counting_losses()]
 
     def _measure(self, counting: Sequence[str]) -> Lateness:
         lateness = Lateness(get_setting(self._node.view(), "index-interval-ms") + MARGIN_MS)
@@ -165,6 +172,23 @@ class LatenessMonitor:
                 remedy = LocalizedText("Wait until the node has caught up and built its indexes.")
                 yield HealthCheck("openings", "warning", text, remedy)
                 continue
+            if self._lacks_recovery_key(name, indexer):
+                text = LocalizedText(
+                    "the access logs of %(name)s would not survive the loss of this disk, because "
+                    "`backup.key` is missing or unusable",
+                    name=name,
+                )
+                yield HealthCheck("openings", "warning", text, _REMEDIES["no-key"])
+            if waiting := indexer.recovery.list_unsettled():
+                grants = filter(None, (get_grant(view, grant_id) for _, grant_id in waiting))
+                text = LocalizedText(
+                    "%(name)s is still fetching the sealed copies of lost tags from %(holders)s",
+                    name=name,
+                    holders=format_names(sorted({get_holder(view, x) or "?" for x in grants})),
+                )
+                remedy = LocalizedText("Wait, or ask their operators to start their nodes.")
+                yield HealthCheck("openings", "warning", text, remedy)
+                continue
             count = published = 0
             for number in get_provider_periods(view, name).retained:
                 in_period, on_ledger = self._count_unopened(name, indexer, number)
@@ -176,10 +200,25 @@ class LatenessMonitor:
                 count=count,
                 name=name,
             )
-            if count > published:
+            if count and indexer.recovery.fetcher.has_wrong_key:
+                text = LocalizedText(
+                    "%(count)s of the receipts of %(name)s cannot be opened, because their sealed "
+                    "copies need another recovery key",
+                    count=count,
+                    name=name,
+                )
+                yield HealthCheck("openings", "warning", text, _REMEDIES["wrong-key"])
+            elif count > published:
                 yield HealthCheck("openings", "warning", text, _REMEDIES["openings"])
             elif count:
                 yield HealthCheck("openings", "ok", text)
+
+    def _lacks_recovery_key(self, name: str, indexer: UsageIndexer) -> bool:
+        view = self._node.view()
+        member = get_member(view, name)
+        is_needed = self._node.rules >= RULES_MIN and get_provider_periods(view, name).retained
+        has_one = member is not None and member.recovery_key is not None  # unlike in `dev`
+        return bool(is_needed) and has_one and not indexer.recovery.fetcher.sealer.fingerprint
 
     def _count_unopened(self, name: str, indexer: UsageIndexer, period: int) -> tuple[int, int]:
         """Return a period's number of unopened receipts, and the number that the ledger states."""

@@ -98,7 +98,7 @@ def test_thread_yields_to_a_busy_event_loop_unless_it_is_prioritized(
 ) -> None:
     monkeypatch.setattr(builder, "THROTTLE_STEP_S", 0)
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)
-    indexer = IndexBuilder(Mock(), "police", Mock(), Mock(), {})
+    indexer = IndexBuilder(Mock(), "police", Mock(), Mock(), Mock(), {})
     monkeypatch.setattr(indexer._stopping, "wait", sleep := Mock(return_value=False))
     is_busy, has_slept = Event(), Event()
 

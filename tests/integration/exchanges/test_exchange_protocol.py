@@ -26,7 +26,7 @@ from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.messages import ReleaseHeader, Resume
 from node.gateway.exchange.provider.server import Provider
-from node.gateway.exchange.subject_tags import NO_SUBJECTS, TagKeys
+from node.gateway.exchange.subject_tags import NO_SUBJECTS
 from node.gateway.exchange.vault.journals import UnfinishedExchange
 from node.privacy.consent.lookup import ConsentLookup
 from node.replication.credentials.record_signer import UnsignedRecord
@@ -280,9 +280,8 @@ def test_pending_revocation_survives_restart_during_outage(
             vault=department.vault,
             spool=department.provider._builder._spool,
             export_spool=department.provider._builder._export_spool,
-            tag_keys=TagKeys(
-                node=department.node, author=department.signer, vault=department.vault
-            ),
+            tag_keys=department.provider.tag_keys,
+            depositor=department.provider.depositor,
             access_log=department.access_logs.service,
             admission=department.shared.admission,
             bulkheads=department.shared.bulkheads,

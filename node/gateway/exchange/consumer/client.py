@@ -390,7 +390,12 @@ class Consumer:
         kind, request, result = attempt.kind, attempt.request, attempt.transfer.result
         header = await self._fetcher.fetch(attempt)
         entry.record_release(header, head=kind.get_encoded_head(result))
-        stored = self._store_entry(request, entry, period)
+        writes = [self._store_entry(request, entry, period)]
+        if (
+            copy := header.copy
+        ) is not None and copy.period <= period + 1:  # or it would not expire
+            copies = self._vault.sealed_copies
+            writes.append(copies.put_from_header(request.grant_id, attempt.node_id, copy))
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
         receipt, location = await self._verifier.verify(
             request,
@@ -400,7 +405,8 @@ class Consumer:
             hashes=kind.get_receipt_hashes(header),
             timeout_s=kind.timeout_s,
         )
-        await stored
+        for write in writes:
+            await write
         content = await kind.verify_content(Release(request, header, receipt, result))
         self.balancer.record_response(attempt.node_id, kind.grant, content.status)
         acknowledgement = build_acknowledgement(
@@ -430,7 +436,7 @@ class Consumer:
         """Store the vault entry of a request. The future is done once it is on disk.
 
         Access log requests are not stored, so a portal has no list of the people who used it. The
-        provider has the openings of their receipts. The portal gets only an empty scope, so that
+        provider has the openings of their receipts. The portal gets a scope in any case, so that
         it expires those receipts even if the provider is retired.
         """
         if not request.id_token:

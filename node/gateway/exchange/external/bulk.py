@@ -68,6 +68,7 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk_journal import BulkJournal
 from node.gateway.exchange.external_receipts import (
     ExternalAccess,
+    PreparedReceipt,
     ReceiptPreparer,
     convert_subjects,
     resolve_access,
@@ -122,13 +123,14 @@ class StreamEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class _PreparedEntry(msgspec.Struct, frozen=True, gc=False):
-    """The ledger item for a stream entry. `terms` is None for an acknowledgement."""
+    """The ledger item for a stream entry. `terms` and `source` are None for an acknowledgement."""
 
     position: int
     grant_id: bytes
     item: Receipt | Acknowledgement
     terms: ReceiptTerms | None = None
     on_accepted: Callable[[], None] = lambda: None
+    source: PreparedReceipt | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,6 +266,10 @@ class BulkImporter(ABC):
     async def _announce_refusals(self, causes: Collection[tuple[bytes, str]]) -> None:
         """Raise alarms for refusals that hide an exchange, given their grant ids and codes."""
         del causes
+
+    async def _deposit_copies(self, record_id: bytes, entries: Sequence[_PreparedEntry]) -> None:
+        """Send the sealed copies of a certified record's tags."""
+        del record_id, entries
 
     async def import_stream(
         self, entries: AsyncIterator[list[StreamEntry | RefusedStreamEntry]], *, actor: str
@@ -407,13 +413,13 @@ class BulkImporter(ABC):
         else:
             root = body.lines[0].items_root if len(body.lines) == 1 else root_of(leaves)
             unsigned = UnsignedRecord(self._kind, body, actor, items=items, items_root=root)
-            response = await self._submit(
-                self._author.build(unsigned), [entry.item.exchange_id for entry in entries]
-            )
+            record = self._author.build(unsigned)
+            response = await self._submit(record, [entry.item.exchange_id for entry in entries])
             if isinstance(response, ports.Accepted):
                 result.accept(entries)
                 for entry in entries:
                     entry.on_accepted()
+                await self._deposit_copies(record.record_id, entries)
                 return
             rejected = response
         parts = _group_by_grant(entries)
@@ -618,8 +624,13 @@ class ReceiptImporter(BulkImporter):
         for position, access, each in zip(pending, accesses, receipts, strict=True):
             exact = Counts(0, access.exchange.rows, access.exchange.size_bytes)
             record = partial(self._record_usage, grant, exact, each.receipt)
-            prepared.append(_PreparedEntry(position, grant_id, each.receipt, each.terms, record))
+            prepared.append(
+                _PreparedEntry(position, grant_id, each.receipt, each.terms, record, each)
+            )
         return prepared
+
+    async def _deposit_copies(self, record_id: bytes, entries: Sequence[_PreparedEntry]) -> None:
+        await self._preparer.deposit_copies(record_id, [x.source for x in entries if x.source])
 
     async def _announce_refusals(self, causes: Collection[tuple[bytes, str]]) -> None:
         for grant_id, code in sorted(causes):

@@ -13,7 +13,7 @@ from contracts.resident_number import get_patterns
 from ledger.codec import encode_for_peer
 from node.gateway.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
-from node.gateway.exchange.external_receipts import ReceiptPreparer, resolve_access
+from node.gateway.exchange.external_receipts import PreparedReceipt, ReceiptPreparer, resolve_access
 from node.gateway.exchange.provider.denials import DenialRecorder
 from node.gateway.exchange.provider.receipt_certifier import TIMED_OUT
 from node.gateway.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
@@ -69,10 +69,11 @@ class ExternalAuthorizer:
         exchange_id = external_exchange_id(grant.grant_id, secrets.token_hex(32))
         await self._vault.ready()
         try:
-            submitted = await self._submit(grant.grant_id, exchange, exchange_id)
+            prepared, submitted = await self._submit(grant.grant_id, exchange, exchange_id)
             await asyncio.wait([submitted], timeout=TIMEOUT_S)
             outcome = submitted.result() if submitted.done() else TIMED_OUT
             if isinstance(outcome, CertifiedItem):
+                await self._preparer.deposit_copies(outcome.record.record_id, [prepared])
                 return exchange_id, outcome.record.record_id
             rejection = outcome if isinstance(outcome, ports.Rejected) else TIMED_OUT
             raise ExchangeRefused(rejection.code, rejection.detail)
@@ -90,7 +91,7 @@ class ExternalAuthorizer:
 
     async def _submit(
         self, grant_id: bytes, exchange: Report, exchange_id: bytes
-    ) -> asyncio.Future[Outcome]:
+    ) -> tuple[PreparedReceipt, asyncio.Future[Outcome]]:
         """Authorize an exchange, reserve it against the grant's limits, and queue its receipt."""
         grant, dataset = self._preparer.get_usable_grant(grant_id)
         limits = grant.request.limits
@@ -133,7 +134,7 @@ class ExternalAuthorizer:
                 prepared.receipt if isinstance(done.result(), CertifiedItem) else None,
             )
         )
-        return submitted
+        return prepared, submitted
 
     def _check_terms(self, grant: Grant, exchange: Report, *, time_ms: int) -> None:
         """Apply the rules that only an exchange which has yet to take place must pass."""

@@ -12,6 +12,9 @@ from node.gateway.exchange.provider.release_clock import ReleaseClock
 from node.gateway.exchange.provider.release_gate import ReleaseGate
 from node.gateway.exchange.provider.reservations import Reservations
 from node.gateway.exchange.provider.response_builder import PreparedResponse, ResponseBuilder
+from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
+from node.gateway.exchange.sealed_copies.protocol import RULES_MIN
+from node.gateway.exchange.sealed_copies.sealer import TaggedReceipt
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.journals import PendingEntry
 from node.replication.credentials.record_signer import RecordSigner
@@ -46,6 +49,7 @@ class ReceiptCertifier:
         node: Node,
         author: RecordSigner,
         vault: Vault,
+        depositor: CopyDepositor,
         builder: ResponseBuilder,
         reservations: Reservations,
         readiness: Readiness,
@@ -53,6 +57,7 @@ class ReceiptCertifier:
     ) -> None:
         self._node = node
         self._vault = vault
+        self._depositor = depositor
         self._builder = builder
         self._reservations = reservations
         self._readiness = readiness
@@ -90,6 +95,7 @@ class ReceiptCertifier:
                 prepared = self._builder.replace_with_refusal(prepared, excess)
                 outcome = await self._charge_and_submit(prepared, signature, on_stall)
             receipt = self._require_certified(prepared, outcome)
+            await self._deposit_copy(prepared, receipt.record.record_id)
         except BaseException:
             prepared.result.discard()
             raise
@@ -101,6 +107,16 @@ class ReceiptCertifier:
             consents=prepared.consents,
         )
         return ProviderExchange(prepared, gate, receipt.record.record_id)
+
+    async def _deposit_copy(self, prepared: PreparedResponse, record_id: bytes) -> None:
+        """Have the tags leave this disk before the exchange has any effect."""
+        if prepared.subjects is None or prepared.tags is None:
+            return
+        tagged = TaggedReceipt(record_id, prepared.terms.version, prepared.receipt, prepared.tags)
+        has_header = prepared.rules >= RULES_MIN and prepared.denied is None
+        is_read = prepared.terms.mode != "write"  # a write is sent before its header
+        period = prepared.subjects.key.period if has_header and is_read else None
+        prepared.copy = await self._depositor.deposit(prepared.grant, [tagged], period=period)
 
     def _find_key_error(self, signature: RequestSignature, height: int) -> RpcError | None:
         """Keep a consumer from revoking its key during a read, and then denying the request."""

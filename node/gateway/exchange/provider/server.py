@@ -75,6 +75,7 @@ from node.gateway.exchange.provider.revocations import RevocationSubmitter
 from node.gateway.exchange.provider.shared_usage import SharedUsage
 from node.gateway.exchange.provider.voids import VoidRecorder
 from node.gateway.exchange.provider.write_executor import WriteExecutor
+from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
 from node.gateway.exchange.span_attributes import describe_grant
 from node.gateway.exchange.spool import ResultDiscarded, Spool
 from node.gateway.exchange.subject_tags import TagKeys
@@ -117,6 +118,7 @@ class Provider:
 
     Attributes:
         tag_keys: The keys of the department's subject tags.
+        depositor: Sends their sealed copies.
         revocations: Revocations and suspensions that this node is submitting.
     """
 
@@ -131,6 +133,7 @@ class Provider:
         spool: Spool,
         export_spool: Spool,
         tag_keys: TagKeys,
+        depositor: CopyDepositor,
         access_log: AccessLogSource,
         consents: ConsentSource,
         admission: AdmissionController,
@@ -148,6 +151,7 @@ class Provider:
         self._readiness = Readiness(node, author.department)
         self._admission, self._bulkheads = admission, bulkheads
         self.tag_keys = tag_keys
+        self.depositor = depositor
         self.revocations = RevocationSubmitter(
             node=node, author=author, journal=vault.revocation_journal, tasks=tasks
         )
@@ -178,6 +182,7 @@ class Provider:
             node=node,
             author=author,
             vault=vault,
+            depositor=depositor,
             builder=self._builder,
             reservations=self._reservations,
             readiness=self._readiness,
@@ -209,7 +214,11 @@ class Provider:
         """Prepares receipts for the exchanges through the department's own gateway."""
         department = self._author.department
         return ReceiptPreparer(
-            node=self._node, department=department, vault=self._vault, tag_keys=self.tag_keys
+            node=self._node,
+            department=department,
+            vault=self._vault,
+            tag_keys=self.tag_keys,
+            depositor=self.depositor,
         )
 
     @cached_property

@@ -1,7 +1,7 @@
 """Counts the data subjects in a grant's receipts, whichever of the provider's nodes served them.
 
 The ledger lists every receipt, so no restart, restore or failover can hide one. Its tags come from
-the vault or from a sibling, or else from the vault's copy of a sibling's tags. Until they are
+the vault or from a sibling, or else from a copy that the vault has fetched. Until they are
 found, it counts with the rounded number of subjects that it states.
 
 The receipt of a refusal also tags the persons who did not fit the limit. They do not count.
@@ -17,9 +17,7 @@ from cachetools import LRUCache
 
 from contracts.exchanges import list_tags
 from contracts.grants import Grant, get_grant
-from contracts.ledger_reader import GrantTracker
 from contracts.periods import GrantPeriod, get_grant_periods
-from contracts.state import grant_events_list
 from contracts.usage_index_proofs import GrantProgress, PendingReceipt, iter_pending_receipts
 from ledger.codec import Decoder, Format, encode_for_peer
 from ledger.timestamps import LATEST_MS
@@ -90,6 +88,7 @@ class SubjectCensus:
         self._vault = vault
         self._counter = vault.subjects.counter
         self._cursors: LRUCache[Scope, _Cursor] = LRUCache(CACHED_GRANTS_MAX)
+        self._recoveries = 0
         self._locks: WeakValueDictionary[Scope, asyncio.Lock] = WeakValueDictionary()
 
     async def update(self, grant_id: bytes) -> None:
@@ -104,6 +103,9 @@ class SubjectCensus:
         if grant is None or not grant.request.limits.subjects_max or not grant.tag_epochs:
             return
         scope = Scope(grant_id, grant.tag_epochs[-1].period)
+        if self._recoveries != self._vault.exchange_tags.recoveries:  # unknown tags may be back
+            self._recoveries = self._vault.exchange_tags.recoveries
+            self._cursors.clear()
         async with self._locks.setdefault(scope, asyncio.Lock()):
             cursor = self._cursors.get(scope)
             responsive = self._siblings.list_responsive()
@@ -171,7 +173,8 @@ class SubjectCensus:
                 subjects += pending.receipt.subjects
                 batch[pending.receipt.exchange_id] = pending
         for version in {each.terms.version for each in batch.values()}:
-            self._counter.note_limit(scope, self._get_limit(grant, version))
+            terms = self._node.view().read_grant_terms(grant, version)
+            self._counter.note_limit(scope, terms.limits.subjects_max)
         found = self._find_counted(scope, batch)
         self._counter.add(scope, found)
         return {key: each for key, each in batch.items() if key not in found}, position
@@ -190,17 +193,6 @@ class SubjectCensus:
                 found[exchange_id] = () if was_refused else copy.opening.tags
         self._counter.add(scope, found)
         return {key: each for key, each in receipts.items() if key not in found}
-
-    def _get_limit(self, grant: Grant, version: int) -> int:
-        """Return the `subjects_max` of a grant version that has receipts. Blocking."""
-        if version == grant.version:
-            return grant.request.limits.subjects_max
-        tracker = GrantTracker()
-        for record in self._node.view().listed_records(grant_events_list(grant.grant_id)):
-            tracker.apply(record.signed)
-        terms = tracker.get_version(grant.grant_id, version)
-        assert terms is not None, "the version of a receipt exists"
-        return terms.limits.subjects_max
 
     def _locate_period(self, grant: Grant, period: int) -> GrantPeriod:
         """Return where the receipts under a period's keys start. They can precede the period."""

@@ -13,6 +13,8 @@ valid. Start with `Vault`, which lists the parts. They share one database, with 
 | `counted-…`      | tag, exchange id    | what counts against `subjects_max` (`subject_counts`)  |
 | `tagged-access`  | period, tag, number | an `AccessRow` (`access_table`)                        |
 | `copied-tags`    | exchange id         | `ExchangeTags` from another node of the department     |
+| `sealed-tags`    | tags' root, number  | a part of another department's sealed copy             |
+| `sealed-key`     | public key, node id | a tag key that another department's node has sealed    |
 | `write-call`     | commitment          | the call of a consumer's write, for its proof of filing |
 | `first-seen`     | empty               | when a sweep found the scope without its document      |
 | any other        | document id         | a document: a tag key, a consent, or its loss marker   |
@@ -33,6 +35,9 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
 | `e` record id         | plaintext: a grant or consent id, and its pending ending      |
 | `a` period, grant     | plaintext: the grant's `AccessCursor`                         |
+| `b` grant             | plaintext: the grant's `DepositCursor`                        |
+| `g` period, grant, id | plaintext: a receipt whose tags are lost                      |
+| `k` period, grant, id | plaintext: the access id of one whose tags were found again   |
 | `j` job               | plaintext: a job's `Progress`, or the unsent acknowledgements |
 | `h` dataset           | plaintext: the names of its unchecked fields                  |
 | `n`                   | plaintext: the alarms about past exchanges                    |
@@ -57,10 +62,12 @@ from node.gateway.exchange.vault.journals import ExchangeJournal, RevocationJour
 from node.gateway.exchange.vault.progress import ProgressStore
 from node.gateway.exchange.vault.restore_state import RestoreState
 from node.gateway.exchange.vault.scopes import ScopeRegistry
+from node.gateway.exchange.vault.sealed_copies import SealedCopyStore
 from node.gateway.exchange.vault.source_scans import SourceScanStore
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.gateway.exchange.vault.subjects import SubjectStore
 from node.gateway.exchange.vault.unchecked_fields import UncheckedFieldStore
+from node.gateway.exchange.vault.unopened_receipts import UnopenedReceipts
 from node.gateway.exchange.vault.write_calls import WriteCallStore
 from node.replication.credentials.identity import Identity
 from node.replication.storage.kv_store import FsyncTimer, KeyValueStore
@@ -170,6 +177,7 @@ class Vault:
         self.documents = DocumentStore(storage)
         self.subjects = SubjectStore(storage.scoped, self.documents)
         self.exchange_tags = ExchangeTagStore(storage, self.entries)
+        self.sealed_copies = SealedCopyStore(storage)
         self.write_calls = WriteCallStore(storage)
         # How grants were used.
         self.field_usage = FieldUsageStore(storage, identity)
@@ -188,6 +196,10 @@ class Vault:
     def get_access_table(self, ledger_id: bytes, period: int) -> AccessTable:
         """Return the provider's table of one period's accesses by subject tag."""
         return AccessTable(self._storage.store, self._storage.scoped, ledger_id, period)
+
+    def get_unopened_receipts(self, ledger_id: bytes) -> UnopenedReceipts:
+        """Return the provider's list of the receipts whose tags it has lost."""
+        return UnopenedReceipts(self._storage.store, ledger_id)
 
     async def ready(self) -> None:
         """Prepare the vault for writes and for reads on the event loop, or raise `Unavailable`.

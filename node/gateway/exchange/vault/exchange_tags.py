@@ -27,11 +27,16 @@ class ExchangeTags(NamedTuple):
 
 
 class ExchangeTagStore:
-    """Reads tags from this node's entries, and stores copies of the other nodes' tags."""
+    """Reads tags from this node's entries, and stores copies of tags from other nodes.
+
+    Attributes:
+        recoveries: How often sealed copies have brought back lost tags since the node started.
+    """
 
     def __init__(self, storage: VaultStorage, entries: EntryStore) -> None:
         self._storage = storage
         self._entries = entries
+        self.recoveries = 0
 
     def get(self, exchange_id: bytes) -> ExchangeTags | None:
         """Return the tags of an exchange that this node served or has copied, or None."""
@@ -46,7 +51,7 @@ class ExchangeTagStore:
         return None if stored is None else msgspec.msgpack.decode(stored, type=ExchangeTags)
 
     def put_copies(self, copies: Iterable[tuple[Scope, bytes, ExchangeTags]]) -> None:
-        """Store tags from the department's other nodes, by scope and exchange id. Blocking."""
+        """Store tags from a sibling or a sealed copy, by scope and exchange id. Blocking."""
         puts: dict[bytes, bytes] = {}
         for scope, exchange_id, tags in copies:
             values = {exchange_id: encode(tags)}

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 
 import msgspec
 
@@ -54,6 +55,11 @@ class RestoreState:
         """Return what each restore has lost, oldest first. Blocking."""
         stored = self._storage.store.get(b"i")
         return [] if stored is None else msgspec.msgpack.decode(stored, type=list[VaultGap])
+
+    def get_generation(self) -> bytes:
+        """Return a hash that is unique to this vault, and changes with each restore. Blocking."""
+        store = self._storage.store
+        return sha256((store.get(b"v") or b"") + (store.get(b"i") or b"")).digest()
 
     @property
     def is_locked(self) -> bool:

@@ -111,7 +111,10 @@ async function check() {
     showAnchor(result.anchor);
     // The page of a new period says that there is no log yet.
     const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
-    if (!facts.is_whole && !isNew) {
+    // No proof shows that an exchange was interrupted, so the page lists those beside this result.
+    const interrupted = [...document.querySelectorAll("[data-interrupted]")].reduce((sum, each) => sum + Number(each.dataset.interrupted), 0);
+    const hasNoGap = facts.providers.every((each) => each.is_whole && each.is_current && !each.differing.length);
+    if (!facts.is_whole && !isNew && !(hasNoGap && unopenedCount && unopenedCount <= interrupted)) {
       document.getElementById("incomplete").hidden = false;
       document.getElementById("no-accesses")?.remove();
     }

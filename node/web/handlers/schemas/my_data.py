@@ -112,7 +112,8 @@ class MissingView(BaseModel):
 
     Attributes:
         cause: If the department's log could not be fetched, what to tell the person.
-        consumers: For `receipts-unopened`, the departments whose accesses may be missing.
+        consumers: For `receipts-unopened` and `receipts-pending`, the departments whose accesses
+            may be missing.
     """
 
     code: str
@@ -122,18 +123,34 @@ class MissingView(BaseModel):
     consumers: list[str] = []
 
 
+class InterruptedView(BaseModel):
+    """Exchanges whose data subjects the provider lost, and that no consumer acknowledged.
+
+    Attributes:
+        from_ms, until_ms: The times of the first and the last receipt.
+        consumers: The departments that had requested them.
+    """
+
+    count: int
+    from_ms: int
+    until_ms: int
+    consumers: list[str]
+
+
 class ProviderView(BaseModel):
     """A department that provides personal data.
 
     Attributes:
         index: Null if its data was not used in the log's period, or if `missing` gives a reason.
         missing: Why the index is absent or, if it is present, why entries may be missing.
+        interrupted: Exchanges that may have concerned anybody. They do not set `missing`.
     """
 
     department: str
     title: str
     index: IndexView | None
     missing: MissingView | None
+    interrupted: InterruptedView | None = None
 
 
 class ReceiptView(BaseModel):

@@ -22,6 +22,7 @@ from node.web.handlers.schemas.my_data import (
     ENTRIES_MAX,
     AccessLogEntry,
     GrantNotice,
+    InterruptedView,
     PersonView,
     UncoveredDataset,
 )
@@ -69,6 +70,7 @@ class DataTrackerUsages(BaseModel):
             This and the following fields are extensions to Data Tracker.
         person: The numbers that were searched.
         uncovered: The datasets that the list covers partly or not at all.
+        interrupted: Exchanges in the range's periods that may have concerned anybody.
     """
 
     totalUsages: int  # noqa: N815
@@ -76,6 +78,7 @@ class DataTrackerUsages(BaseModel):
     missing: list[str]
     person: PersonView
     uncovered: list[UncoveredDataset]
+    interrupted: list[InterruptedView]
 
 
 @router.get("/findUsage")
@@ -125,6 +128,7 @@ async def find_usage(
         missing=access_log.missing,
         person=describe_person(department, person),
         uncovered=access_log.uncovered,
+        interrupted=access_log.interrupted,
     )
 
 

@@ -26,13 +26,14 @@ from support.write_load import wait_for
 
 from node.admin import backup
 from node.admin.age import HEADER_BYTES_MAX, MAGIC, decrypt_stream, encrypt_stream
-from node.admin.backup_key import MAC_BYTES, AuthenticatedFile, BackupKey, seal_stream
+from node.admin.backup_key import AuthenticatedFile, BackupKey, seal_stream
 from node.admin.commands import main
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.errors import BackupDamaged, BackupTruncated
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.entries import ProviderEntry
+from node.replication.credentials.backup_key import MAC_BYTES
 from node.replication.credentials.identity import Identity, identity_for_vault, load_identity
 from node.replication.storage.leveldb import LedgerStore
 from node.web.tokens import TokenStore

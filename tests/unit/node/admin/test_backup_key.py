@@ -7,8 +7,9 @@ from io import BytesIO
 import pyrage
 import pytest
 
-from node.admin.backup_key import MAC_BYTES, AuthenticatedFile, BackupKey, seal_stream
+from node.admin.backup_key import AuthenticatedFile, BackupKey, seal_stream
 from node.admin.recovery_key import RecoveryKey
+from node.replication.credentials.backup_key import MAC_BYTES
 
 
 @pytest.mark.parametrize("size", [0, 2**20 - MAC_BYTES, 2**20 - 1, 2**20, 2**21 + 5])

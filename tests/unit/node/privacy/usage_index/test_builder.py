@@ -19,7 +19,9 @@ def test_response_to_another_builder_ends_an_outage(monkeypatch: pytest.MonkeyPa
     vault = Mock()
     vault.exchange_tags.get.return_value = None
     responded_s: dict[bytes, float] = {}
-    index, recent = (IndexBuilder(Mock(), "tax", vault, Mock(), responded_s) for _ in range(2))
+    index, recent = (
+        IndexBuilder(Mock(), "tax", vault, Mock(), Mock(), responded_s) for _ in range(2)
+    )
 
     def collect(caller: IndexBuilder, now_s: int, *, is_up: bool) -> object:
         clock.monotonic.return_value = now_s
