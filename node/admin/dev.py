@@ -422,7 +422,7 @@ async def _ensure_grant(
     """Return the id of a grant for the service desk: the previous run's, if it is still valid."""
     now_ms = time.time_ns() // 1_000_000
     request = GrantRequest(
-        provider=registry.node.department,
+        provider=registry.name,
         dataset=dataset,
         fields=fields,
         purpose="dpv:ResearchAndDevelopment",
@@ -450,7 +450,7 @@ def _find_valid_grant(desk: DepartmentContext, request: GrantRequest) -> bytes |
     for _, value in view.reader.scan(prefix, store_keys.prefix_end(prefix)):
         grant = parse_grant(value)
         has_same_scope = _request_scope(grant.request) == _request_scope(request)
-        if grant.consumer == desk.node.department and has_same_scope:
+        if grant.consumer == desk.name and has_same_scope:
             refusal = find_grant_refusal(view, grant, time_ms=now_ms)
             # If the dataset was withdrawn, a new request would be refused too.
             if refusal is None or refusal.code == "dataset-withdrawn":

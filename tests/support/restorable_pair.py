@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 from common.i18n import Language
+from contracts.consortium import RULES_SUPPORTED
+from ledger.genesis import Setting
 from node.admin.dev import _set_up_sample_grant
 from node.admin.server.wiring import run_node
 from node.config import load_config
@@ -29,10 +31,19 @@ DESK, REGISTRY, SECOND = "service-desk", "registry", "registry-2"
 class RestorablePair:
     """A registry and a service desk in this process, whose nodes can be stopped and restored."""
 
-    def __init__(self, folder: Path, *second: str) -> None:
-        self.cluster = Cluster(folder, {name: name for name in (DESK, REGISTRY, *second)})
+    def __init__(
+        self,
+        folder: Path,
+        *second: str,
+        others: tuple[str, ...] = (),
+        rules: int = RULES_SUPPORTED,
+        settings: tuple[Setting, ...] = EVERY_SECOND,
+    ) -> None:
+        self.cluster = Cluster(folder, {name: name for name in (DESK, REGISTRY, *second, *others)})
+        self.others = others
+        settings = (*settings, Setting("rules", rules))
         second_nodes = dict.fromkeys(second, REGISTRY)
-        bootstrap_cluster(self.cluster, EVERY_SECOND, voters={DESK}, second_nodes=second_nodes)
+        bootstrap_cluster(self.cluster, settings, voters={DESK}, second_nodes=second_nodes)
         rows = folder / "residents.csv"
         rows.write_text(f"id_number,name,born,registered\n{ADA},Ada,,\n{BEN},Ben,,\n")
         source = {"kind": "csv", "dataset": "residents", "path": str(rows)}
@@ -43,18 +54,22 @@ class RestorablePair:
 
     @property
     def pair(self) -> Pair:
-        return Pair(self.nodes.get(REGISTRY) or self.nodes[SECOND], self.nodes[DESK], self.grant_id)
+        provider = self.nodes.get(REGISTRY) or self.nodes[SECOND]
+        others = (self.nodes[name] for name in self.others if name in self.nodes)
+        return Pair(provider, self.nodes[DESK], self.grant_id, *others)
 
     def run(self, scenario: Callable[[RestorablePair], Awaitable[None]]) -> None:
         async def main() -> None:
             try:
                 async with asyncio.timeout(90):
                     desk, registry = await self.start(DESK), await self.start(REGISTRY)
+                    for name in self.others:
+                        await self.start(name)
                     self.grant_id = bytes.fromhex(await _set_up_sample_grant([registry, desk]))
                     await enable_portal(self.pair)
                     await scenario(self)
             finally:
-                for name in sorted(self.nodes):  # the voter stops last
+                for name in sorted(self.nodes, key=DESK.__eq__):  # the voter stops last
                     await self.stop(name)
 
         event_loop.run(main())
@@ -91,22 +106,46 @@ class RestorablePair:
         shutil.copytree(folder / "backup", folder / "spool" / "vault")
         return await self.start(name)
 
+    async def lose_vault(self, name: str) -> DepartmentContext:
+        """Start a node again without its vaults and indexes, as if it had no backup."""
+        if name in self.nodes:
+            await self.stop(name)
+        for spool in list(self.cluster[name].folder.rglob("spool")):
+            shutil.rmtree(spool)
+            (spool / "vault").mkdir(parents=True)
+        started = await self.start(name)
+        await self.wait_until_connected()
+        return started
+
+    async def wait_until_connected(self) -> None:
+        nodes = [each.node for each in self.nodes.values()]
+        for node in nodes:
+            await node.wait_until_caught_up()
+            while not all(node.network.is_responsive(each.identity.node_id) for each in nodes):
+                await asyncio.sleep(0.02)
+
     async def look_up(self, person: str, grant_id: bytes = b"") -> None:
         await catch_up(self.pair)
         await exchange_for_case(self.pair, person, case="A-17", by=grant_id)
 
-    async def publish_index(self) -> int:
+    async def publish_index(self, *, is_recounted: bool = True) -> int:
         """Have a new index published and confirmed, and return its number of unopened receipts."""
-        provider, desk = self.pair.provider, self.pair.consumer
+        provider = self.pair.provider
         since_ms = provider.node.ledger_clock.now_ms()
         while (state := get_index(provider)) is None or state.index.until_ms <= since_ms:
             await add_block(provider)
             await provider.usage_indexer.poll()
+        if is_recounted:
+            await self.wait_for_recount()
+        return state.index.unopened
+
+    async def wait_for_recount(self) -> None:
+        provider, desk = self.pair.provider, self.pair.consumer
         while (state := get_index(provider)) is None or not state.is_recounted:
             await add_block(provider)
-            await desk.usage_indexer.poll()
+            for recounter in (desk, *self.pair.others):
+                await recounter.usage_indexer.poll()
         assert not state.differing
-        return state.index.unopened
 
     async def list_recipients(self) -> dict[object, str]:
         """Return why each recipient of Ada's data is to be notified, by abbreviated grant id."""

@@ -24,6 +24,7 @@ from contracts.grants import GrantApprove
 from contracts.state import receipts_list
 from contracts.usage_index_proofs import iter_state_list
 from ledger.codec import encode
+from ledger.genesis import Setting
 from ledger.store_keys import find_record
 from node.admin.dev import _submit
 from node.admin.server.wiring import run_node
@@ -160,7 +161,10 @@ async def record(department: DepartmentContext, receipts: Sequence[PreparedRecei
 def test_search_is_exhaustive_only_if_every_receipt_was_opened(tmp_path: Path) -> None:
     titles = {"desk": "Desk", "registry": "Registry", "registry-2": "its second node"}
     cluster = Cluster(tmp_path, titles)
-    bootstrap_cluster(cluster, voters={"desk"}, second_nodes={"registry-2": "registry"})
+    without_copies = [Setting("rules", 1)]
+    bootstrap_cluster(
+        cluster, without_copies, voters={"desk"}, second_nodes={"registry-2": "registry"}
+    )
     configs = [load_config(cluster[name].folder / "node.toml") for name in titles]
     crowd = [ADA, *(f"SYN-{number:06}" for number in range(300))]
 

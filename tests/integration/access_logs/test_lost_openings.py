@@ -1,4 +1,4 @@
-"""Access logs and reports after a vault is restored or a node is lost."""
+"""Access logs and reports after a vault is restored or a node is lost, without sealed copies."""
 
 import asyncio
 from pathlib import Path
@@ -63,7 +63,7 @@ def test_restored_provider_states_its_loss(tmp_path: Path) -> None:
             x.hex()[:16]: reason for x in (city.grant_id, later)
         }
 
-    RestorablePair(tmp_path).run(scenario)
+    RestorablePair(tmp_path, rules=1).run(scenario)
 
 
 def test_loss_is_stated_before_the_next_index(
@@ -98,7 +98,7 @@ def test_loss_is_stated_before_the_next_index(
         assert check.state == "warning" and check.text.startswith("1 of the receipts")
         assert registry.retention.find_overdue_since_ms() is None
 
-    RestorablePair(tmp_path).run(scenario)
+    RestorablePair(tmp_path, rules=1).run(scenario)
 
 
 @pytest.mark.parametrize("reader", ["doctor", "resident"])
@@ -137,7 +137,7 @@ def test_loss_is_stated_while_an_index_takes_it_over(
             assert (await fetch_access_log(city.pair, id_tokens.token(ADA))).is_incomplete
         assert published == [1]
 
-    RestorablePair(tmp_path).run(scenario)
+    RestorablePair(tmp_path, rules=1).run(scenario)
 
 
 def test_restored_consumer_states_the_gap_in_its_exchanges(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ def test_restored_consumer_states_the_gap_in_its_exchanges(tmp_path: Path) -> No
         [gap] = page.gaps
         assert not page.items and gap.from_ms < received_ms < gap.until_ms
 
-    RestorablePair(tmp_path).run(scenario)
+    RestorablePair(tmp_path, rules=1).run(scenario)
 
 
 def test_second_node_takes_over_indexes_and_reports(tmp_path: Path) -> None:
@@ -167,4 +167,4 @@ def test_second_node_takes_over_indexes_and_reports(tmp_path: Path) -> None:
         [reason] = (await city.list_recipients()).values()
         assert reason.startswith("Accessed") and "Some accesses" not in reason
 
-    RestorablePair(tmp_path, SECOND).run(scenario)
+    RestorablePair(tmp_path, SECOND, rules=1).run(scenario)

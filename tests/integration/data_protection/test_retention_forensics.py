@@ -13,6 +13,7 @@ from support.forensics import list_scopes, recover
 from support.grants import grant_seen_by
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, BEN, EVE
+from support.restorable_pair import REGISTRY, RestorablePair
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import publish_index
 from support.write_load import verify
@@ -68,7 +69,12 @@ async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) 
     node = pair.provider.node
     period = period_of(node.view(), access.time_ms)
     [row] = pair.provider.vault.get_access_table(node.ledger_id, period).find(key.scope, tag.tag)
-    return {*texts, *blindings, received.case_blinding, seed, *tag, msgpack.encode(row)}
+    [receipt] = (each for each in pair.receipts() if each.exchange_id == response.exchange_id)
+    [copy] = pair.consumer.vault.sealed_copies.get_parts(key.scope, receipt.subjects_root)
+    [sealed_key] = pair.consumer.vault.sealed_copies.list_keys(key.scope, key.prover.public_key)
+    assert not search(pair.consumer, {seed}), "the consumer cannot open its copy"
+    sealed = copy, sealed_key.sealed
+    return {*texts, *blindings, received.case_blinding, seed, *tag, msgpack.encode(row), *sealed}
 
 
 def parties(pair: Pair) -> tuple[DepartmentContext, DepartmentContext]:
@@ -118,7 +124,6 @@ def test_no_file_links_an_expired_receipt_to_a_person(
         public_key = tag_keys._cache[pair.grant_id].prover.public_key
         assert tag_keys.load_stored(public_key) is not None
         assert search(provider, expiring) | search(consumer, expiring) == expiring
-        BackupKey.derive(recovery_key).save(provider.config.base / "keys")
         await asyncio.to_thread(backup.create_backup, provider.config.file, archive)
 
         for grant_id in released:
@@ -154,13 +159,45 @@ def test_no_file_links_an_expired_receipt_to_a_person(
                     provider, expiring
                 )
 
-    run(tmp_path, scenario, settings=SETTINGS, timeout_s=90)
+    def set_backup_key(folder: Path) -> None:
+        BackupKey.derive(recovery_key).save(folder / "registry" / "keys")
+
+    run(tmp_path, scenario, prepare=set_backup_key, settings=SETTINGS, timeout_s=90)
     config = load_config(tmp_path / "registry" / "node.toml")
     verify(config.base / "genesis.json", config.path(config.node.data))
     shutil.rmtree(config.path(config.node.spool) / "vault")
     with archive.open("rb") as file:
         backup.restore_vault(file, recovery_key, config)
     event_loop.run(restart_from_backup())
+
+
+@pytest.mark.slow
+def test_tags_from_sealed_copies_expire_at_both_parties(tmp_path, monkeypatch):
+    monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(dev, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
+
+    async def scenario(city):
+        other_id, decision = await create_grant(city.pair), GrantDecision(city.grant_id, "a suit")
+        await dev._submit(city.pair.provider, "retention.hold", decision, None)
+        secrets = await exchange_secrets(city.pair, city.grant_id, ADA, CASE)
+        provider = await city.lose_vault(REGISTRY)
+        assert len((await provider.access_logs.history.find([ADA])).accesses) == 1
+        assert search(provider, secrets - {ADA.encode()}), "the tags are back"
+
+        await dev._submit(provider, "retention.release", decision, None)
+        while (
+            (grant := grant_seen_by(provider, city.grant_id)).expiry is None
+            or list_unconfirmed_custodians(provider.node.view(), grant)
+            or any(
+                scope.owner == city.grant_id
+                for each in parties(city.pair)
+                for scope in list_scopes(each.vault)
+            )
+        ):
+            await advance(city.pair, other_id)
+        assert search(provider, secrets) | search(city.pair.consumer, secrets) == set()
+
+    RestorablePair(tmp_path, settings=SETTINGS).run(scenario)
 
 
 @pytest.mark.slow

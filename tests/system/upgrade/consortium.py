@@ -66,6 +66,7 @@ class UpgradeConsortium(Cluster):
     """A provider and a consumer with two nodes each, and a third voter."""
 
     department_class = Node
+    settings: tuple[str, ...] = ("rules-notice-ms=0",)
 
     def __init__(self, folder: Path, version: Installation) -> None:
         second_titles = {name: FOUNDERS[first] for name, first in SECOND_NODES.items()}
@@ -76,8 +77,10 @@ class UpgradeConsortium(Cluster):
 
     def found(self) -> None:
         """Found the ledger, admit the second nodes (high-availability.md), and publish a table."""
-        second_nodes = {name: self.departments.pop(name) for name in SECOND_NODES}
-        self.bootstrap("rules-notice-ms=0")
+        second_nodes = {
+            name: self.departments.pop(name) for name in SECOND_NODES if name in self.departments
+        }
+        self.bootstrap(*self.settings)
         self._add_register(PROVIDER)
         for name in FOUNDERS:
             secret = self[name].operate("token", "add", "mayor", "--role", "delegate")
@@ -85,7 +88,8 @@ class UpgradeConsortium(Cluster):
         self.start()
         for name, node in second_nodes.items():
             self._admit_second_node(node, self[SECOND_NODES[name]])
-        self._add_register(SECOND_PROVIDER)
+        if second_nodes:
+            self._add_register(SECOND_PROVIDER)
         self.start()
         offer = {
             "name": "residents",

@@ -13,7 +13,9 @@ import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from itertools import batched, islice
+from typing import Literal
 
+import structlog
 from cachetools import LRUCache, TTLCache
 
 from contracts.consortium import list_serving_nodes
@@ -74,6 +76,9 @@ _PART_OVERHEAD_BYTES = 80
 _KEYS_MAX = 500
 
 _Keys = tuple[tuple[int, SealedKey], ...]
+_Outcome = Literal["done", "more", "failed"]
+
+log = structlog.get_logger("concordat.exchange")
 
 
 class CopyDepositor:
@@ -90,6 +95,7 @@ class CopyDepositor:
         self._holders: TTLCache[bytes, tuple[str | None]]
         self._holders = TTLCache(CACHED_GRANTS_MAX, HOLDER_TTL_S)
         self._sent_keys: LRUCache[bytes, object] = LRUCache(CACHED_GRANTS_MAX)
+        self._is_complete = False
 
     async def deposit(
         self, grant: Grant, receipts: Sequence[TaggedReceipt], *, period: int | None = None
@@ -165,18 +171,21 @@ class CopyDepositor:
         by_holder = await in_thread(self._list_grants)
         if node.events.certified_height < node.events.height:  # only certified receipts get copies
             await anext(node.events.heights(node.events.height - 1, certified=True), None)
-        has_more = False
+        outcomes: set[_Outcome] = set()
         try:
             for holder, grants in by_holder.items():
                 probe = Deposit(grants[0].grant_id)
                 node_ids = list_serving_nodes(node.view(), holder)
                 responses = {each: await self._call(each, holder, probe) for each in node_ids}
                 vaults = {key: each.generation if each else None for key, each in responses.items()}
-                for grant in grants if any(vaults.values()) else ():
-                    has_more |= await self._update(holder, vaults, grant)
+                for grant in grants:
+                    outcomes.add(await self._update(holder, vaults, grant))
         except Unavailable:  # the vault raises its own alarm
-            return None
-        return 0.0 if has_more else None
+            outcomes.add("failed")
+        was_complete, self._is_complete = self._is_complete, outcomes <= {"done"}
+        if self._is_complete and outcomes and not was_complete:
+            log.info("sealed copies are complete", department=self._department)
+        return 0.0 if "more" in outcomes else None
 
     def _list_grants(self) -> dict[str, list[Grant]]:
         """Return the grants with unexpired tags, by holder. Blocking."""
@@ -189,15 +198,18 @@ class CopyDepositor:
                 by_holder.setdefault(holder, []).append(grant)
         return by_holder
 
-    async def _update(self, holder: str, vaults: dict[bytes, bytes | None], grant: Grant) -> bool:
-        """Send what a holder lacks of a grant's keys and next receipts. Return True if more follow.
+    async def _update(
+        self, holder: str, vaults: dict[bytes, bytes | None], grant: Grant
+    ) -> _Outcome:
+        """Send what a holder lacks of a grant's keys and next receipts.
 
         Args:
             vaults: The generation of each of the holder's nodes, or None if it does not respond.
         """
         node, grant_id = self._node, grant.grant_id
         responding = {node_id: each for node_id, each in vaults.items() if each}
-        await self._update_keys(holder, responding, grant)
+        if not responding or not await self._update_keys(holder, responding, grant):
+            return "failed"
         saved = cursor = self._vault.sealed_copies.get_cursor(node.ledger_id, grant_id)
         # A sibling that has left may not have sent its copies.
         siblings = sorted(list_serving_nodes(node.view(), self._department))
@@ -209,21 +221,24 @@ class CopyDepositor:
         if cursor.position[0] < grant.receipts.count:
             receipts, position = await in_thread(self._read_batch, grant, cursor.position)
             if not await self._offer(holder, list(responding), grant, receipts):
-                return False
+                return "failed"
             cursor = DepositCursor(position, cursor.vaults | responding, siblings)
         if cursor != saved:
             await self._vault.sealed_copies.put_cursor(node.ledger_id, grant_id, cursor)
-        return cursor.position[0] < grant.receipts.count
+        return "more" if cursor.position[0] < grant.receipts.count else "done"
 
-    async def _update_keys(self, holder: str, vaults: dict[bytes, bytes], grant: Grant) -> None:
+    async def _update_keys(self, holder: str, vaults: dict[bytes, bytes], grant: Grant) -> bool:
+        """Send a grant's keys to each node that may lack them. Return False if none has them."""
         state = (vaults, self._sealer.fingerprint, grant.subjects_epoch)
         if self._sent_keys.get(grant.grant_id) == state:
-            return
+            return True
         epochs = _list_epochs(grant)
         has_all = all([await self._fetcher.fetch_key(grant, epoch) for epoch in epochs])
         keys = await in_thread(self._seal_keys, grant, epochs)
-        if all([await self._send(each, holder, grant, keys, ()) for each in vaults]) and has_all:
+        sent = [await self._send(each, holder, grant, keys, ()) for each in vaults]
+        if all(sent) and has_all:
             self._sent_keys[grant.grant_id] = state
+        return any(sent)
 
     def _read_batch(
         self, grant: Grant, position: tuple[int, int]
