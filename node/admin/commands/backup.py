@@ -113,11 +113,12 @@ def _print_backup(file: Path, contents: Backup) -> None:
 @config_option
 @handle_errors
 def backup_key(config_path: Path) -> None:
-    """Set the key that protects future backups.
+    """Set the key that protects future backups and the sealed copies.
 
-    Backups are encrypted and authenticated. Prompts for the recovery key, or another key from
-    `age-keygen`, which is then needed to verify and restore the backups. That key is not stored.
-    `init` has already done this for the recovery key that it showed.
+    Prompts for the recovery key, or another key from `age-keygen`, which is then needed to verify
+    and restore the backups. It also opens the sealed copies of the access logs, which the running
+    node seals again. That key is not stored. `init` has already done this for the recovery key
+    that it showed.
     """
     config = load_config_as_owner(config_path)
     key = BackupKey.derive(read_recovery_key())
@@ -234,10 +235,11 @@ def _print_losses(contents: Backup) -> None:
     report(department=contents.department, created_ms=contents.created_ms)
     click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
     click.echo("lost:        what only this node has recorded since then:")
-    click.echo("             - whose data it released. Access logs will say that they are")
-    click.echo("               incomplete")
+    click.echo("             - the queries and signatures of the requests that it served")
     click.echo("             - what it requested, for which case, and the evidence bundles")
     click.echo("             - the rows, bytes and data subjects that it counted towards limits")
+    click.echo("access logs: whose data it released since then is fetched from the consumers,")
+    click.echo("             if the ledger has rules 2 or later")
     click.echo("consents:    later consents are fetched from the other party.")
     click.echo("             Those that only this node had are lost, and are withdrawn")
     click.echo("check:       once the node has caught up, `concordat-node doctor` counts any")

@@ -178,6 +178,10 @@ def init(
     if genesis is not None:
         _print_invitation(genesis, invitation)
     print_recovery_key(recovery, is_first=genesis is None)
+    if genesis is not None:
+        click.echo("             If this node replaces one that was lost without a backup, enter")
+        click.echo("             the earlier key here to recover the access logs:")
+        click.echo("             concordat-node backup-key")
     if install_copy is not None:
         install_copy(load_config_as_owner(directory / "node.toml"))
     _print_next_steps(directory, department, genesis)

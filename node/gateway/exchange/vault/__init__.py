@@ -82,9 +82,8 @@ before may ignore it. Any other change of a stored value needs one.
 """
 
 LOSS_CONSEQUENCES = (
-    "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
-    "which is visible on the ledger, and those receipts count against the limits of their grants "
-    "at their rounded amounts, unless another node of the department knows them."
+    "The queries and cases of earlier exchanges are then lost. Whose data they concerned is "
+    "fetched from the consumers, if the ledger has rules 2 or later."
 )
 
 CORRUPTION_REMEDY = (
