@@ -402,6 +402,7 @@ class SourceField(NamedTuple):
         subject_kind: None unless the field's values identify data subjects.
         patterns: Those of the resident number, if the field holds it.
         is_change_field: Whether the field is the dataset's change column.
+        spelling: That of a service. A table's spelling is a setting of its source instead.
     """
 
     name: str
@@ -409,6 +410,7 @@ class SourceField(NamedTuple):
     subject_kind: SubjectKind | None = None
     patterns: tuple[str, ...] = ()
     is_change_field: bool = False
+    spelling: str = ""
 
     @property
     def is_subject(self) -> bool:
@@ -428,8 +430,11 @@ def get_subject_fields(
     dataset: Dataset | Description, patterns: tuple[str, ...] = ()
 ) -> dict[str, SourceField]:
     """Return the subject fields of a table or service by name. See `source_fields`."""
+    spelling = dataset.service.spelling if dataset.service else ""
     return {
-        name: SourceField(name, "text", kind, patterns if kind == "resident" else ())
+        name: SourceField(
+            name, "text", kind, patterns if kind == "resident" else (), spelling=spelling
+        )
         for name, kind in dataset.subject_kinds
     }
 

@@ -11,7 +11,7 @@ on the version of a library. The publisher's node checks them first.
 import re
 from collections.abc import Iterator
 
-from contracts.catalogue import Dataset, Description
+from contracts.catalogue import Dataset, Description, has_resident_subject
 from contracts.services import Operation, Service, SubjectLocator
 
 _VARIABLE = re.compile(r"\{([^{}/]+)\}")
@@ -45,6 +45,8 @@ def _iter_service_errors(description: Description, service: Service) -> Iterator
     has_locators = any(op.request_subjects or op.response_subjects for op in service.operations)
     if has_locators and description.subject_field is None:
         yield "subject locators need a subject_field, which names the kind of identifier"
+    if service.spelling and not has_resident_subject(description):
+        yield "only a service that identifies persons by the resident number can have a spelling"
     parts = 5 if service.protocol == "rest" else 4
     if service.xroad_id and not re.fullmatch("/".join(["[^/]+"] * parts), service.xroad_id):
         yield "xroad_id must be instance/class/member/subsystem, followed by /service for REST"
@@ -78,6 +80,10 @@ def _iter_operation_errors(operation: Operation, service: Service) -> Iterator[s
         yield "slashes need a path that ends in a parameter, such as /{file}, which names no person"
     if len({each.name for each in operation.parameters}) < len(operation.parameters):
         yield "a query parameter occurs twice"
+    for each in operation.parameters:
+        is_located = SubjectLocator("query", each.name) in operation.request_subjects
+        if is_located and each.delimiter and each.delimiter in service.spelling:
+            yield f"{each.name} is split at {each.delimiter!r}, so the spelling cannot contain that"
     if not all(map(_HEADER.fullmatch, operation.headers)):
         yield "header names must be valid and in lowercase"
     if operation.discriminator is not None and not operation.request_types:

@@ -40,6 +40,7 @@ Expression = Annotated[str, Meta(max_length=500)]
 HttpName = Annotated[str, Meta(min_length=1, max_length=200)]
 HttpNames = Annotated[tuple[HttpName, ...], Meta(max_length=64)]
 BasePath = Annotated[str, Meta(max_length=200, pattern=rf"\A{BASE_PATH_PATTERN}\Z")]
+Spelling = Annotated[str, Meta(max_length=100)]
 Method = Literal["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"]
 
 SAFE_METHODS = ("GET", "HEAD")
@@ -146,7 +147,12 @@ class Service(Format, frozen=True):
             client may put it before an operation's path.
         credential_parameters: The query parameters that the OpenAPI file declares as credentials.
             They are refused, because a caller could use them to act as another user.
+        spelling: How the service writes a resident number, with a `#` for each of its characters,
+            as in `###.###.###-##`. Empty if it uses the official spelling. Calls and reports name
+            their subjects in the official spelling, so a change does not affect earlier receipts.
     """
+
+    later = (2,)
 
     protocol: Literal["rest", "soap"]
     description_digest: Hash
@@ -155,6 +161,7 @@ class Service(Format, frozen=True):
     unpublished_paths: Annotated[tuple[Expression, ...], Meta(max_length=1024)] = ()
     base_path: BasePath = ""
     credential_parameters: HttpNames = ()
+    spelling: Spelling = ""
 
     def get_operation(self, name: str) -> Operation | None:
         """Return the operation with this name, or None."""

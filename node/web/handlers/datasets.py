@@ -237,6 +237,7 @@ def _convert_service(interface: ServiceInterface) -> Service:
         tuple(interface.unpublished_paths),
         interface.base_path,
         tuple(interface.credential_parameters),
+        interface.spelling,
     )
 
 
