@@ -71,6 +71,13 @@ class NumberFormat:
         is_too_short = self.zeros_max is not None and len(numbers[0]) - len(text) > self.zeros_max
         return None if is_too_short else numbers[0]
 
+    def convert_spelled(self, text: str) -> str:
+        """Make each number in `spelling` official, also in a list, a link or quotation marks."""
+        if not self.spelling:
+            return text
+        spelled = _compile_delimited_spelling(self.spelling)
+        return spelled.sub(lambda match: self.parse(match[0]) or match[0], text)
+
     def spell(self, number: str) -> str:
         """Write a number in `spelling`, or unchanged if that is for numbers of another length."""
         if self.spelling.count("#") != len(number):
@@ -112,7 +119,7 @@ def derive_identifier(field: SourceField, value: str) -> str:
 
 def derive_forwarded_identifier(field: SourceField, value: str) -> str:
     """Like `derive_identifier`, for a value in a service call or in a gateway's report."""
-    number_format = NumberFormat(field.patterns)
+    number_format = NumberFormat(field.patterns, field.spelling)
     number = number_format.parse(value)
     if value.isdigit() and number is None:
         # A service that reads an integer ignores surplus zeros, so they must not hide the call.
@@ -128,6 +135,16 @@ def is_unreadable(identifier: str) -> bool:
 def describe_format(patterns: tuple[str, ...]) -> str:
     """Say how to write a resident number, for an error that must not repeat the value."""
     return f"write it in the format {' or '.join(patterns)}, without added blanks or punctuation"
+
+
+def describe_service_format(patterns: tuple[str, ...], spelling: str) -> str:
+    """Like `describe_format`, for a service with this spelling, which may be empty."""
+    if spelling:
+        return f"write it as {spelling}, with a character of {' or '.join(patterns)} for each #"
+    return (
+        f"{describe_format(patterns)}. If the service needs another spelling, the provider's "
+        "steward can declare it with: concordat dataset declare SERVICE --spelling TEMPLATE"
+    )
 
 
 def remove_prefix(identifier: str) -> str:
@@ -148,3 +165,8 @@ def _compile_patterns(patterns: tuple[str, ...]) -> re.Pattern[str]:
 @lru_cache(maxsize=_CACHE_SIZE)
 def _compile_spelling(spelling: str) -> re.Pattern[str]:
     return re.compile("(.)".join(map(re.escape, spelling.split("#"))))
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _compile_delimited_spelling(spelling: str) -> re.Pattern[str]:
+    return re.compile(rf"(?<![^\s,;|/']){_compile_spelling(spelling).pattern}(?![^\s,;|/'.?])")

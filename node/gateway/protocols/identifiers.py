@@ -5,7 +5,7 @@ import re
 from common.identifiers import (
     NumberFormat,
     derive_forwarded_identifier,
-    describe_format,
+    describe_service_format,
     is_unreadable,
 )
 from contracts.catalogue import Dataset, SourceField, get_subject_fields
@@ -56,6 +56,7 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
         if not value.text.isdigit() or value > _EXACT_INTEGER_MAX:
             raise _ambiguous_number(source)
         value = value.text
+    value = convert_spelled(field, value)
     values = [value]
     if isinstance(value, str):
         if value.startswith(f"{source}='"):  # OData's long form of a key
@@ -72,12 +73,23 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
         ):
             raise _ambiguous_number(source)
         if hides_resident(field, each):
-            raise invalid_call(
-                f"{source} must be a resident number; {describe_format(field.patterns)}"
-            )
+            remedy = describe_service_format(field.patterns, field.spelling)
+            raise invalid_call(f"{source} must be a resident number; {remedy}")
         if 0 < len(number) <= _LENGTH_MAX:
             identifiers.append(derive_forwarded_identifier(field, number))
     return identifiers
+
+
+def convert_spelled(field: SourceField, value: object) -> object:
+    """Return a value with official numbers in place of those in the service's spelling.
+
+    This comes first, because a spelling can look like a list, a fraction or a sentence.
+    """
+    text = _unwrap_identifier(value)
+    if not isinstance(text, str):
+        return value
+    converted = NumberFormat(field.patterns, field.spelling).convert_spelled(text)
+    return value if converted == text else converted
 
 
 def split_list(field: SourceField, value: object) -> list[object]:

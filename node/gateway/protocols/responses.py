@@ -11,6 +11,7 @@ from contracts.catalogue import Dataset
 from contracts.services import Operation
 from node.gateway.protocols.bodies import get_media_type, get_syntax, parse_json_response, peek_body
 from node.gateway.protocols.identifiers import (
+    convert_spelled,
     get_subject_field,
     hides_resident,
     read_number,
@@ -63,6 +64,7 @@ def find_subjects(
         if "xml" in expressions:
             values += _find_in_xml(start, content_type, expressions["xml"])
     field = get_subject_field(dataset, patterns)
+    values = [convert_spelled(field, each) for each in values]
     values = [each for each in values if not read_number(each).endswith(_SENTENCE_ENDS)]
     values = [item for each in values for item in split_list(field, each)]
     if any(hides_resident(field, each) for each in values):

@@ -122,7 +122,7 @@ def match_request(
     candidates = _match_operations(service, request.method, segments)
     body = _read_body(candidates, request)
     operation = _discriminate(candidates, body)
-    _check_delimiters(operation, segments, NumberFormat(patterns))
+    _check_delimiters(operation, segments, NumberFormat(patterns, service.spelling))
     _check_readings(service, operation, segments)
     if operation.allows_slashes:
         _check_subpaths(service, operation, _split_at_slashes(segments))
@@ -162,8 +162,8 @@ def _split_at_slashes(segments: Sequence[str]) -> list[str]:
 def _check_delimiters(operation: Operation, segments: Sequence[str], numbers: NumberFormat) -> None:
     """Refuse `%2F` and `%23`, which could lead to a route that the description does not have.
 
-    They pass in a parameter with declared slashes. So does the slash of an official resident
-    number, which could not be sent otherwise.
+    They pass in a parameter with declared slashes. So does the slash of a resident number, in
+    the official spelling or the service's, which could not be sent otherwise.
     """
     fixed = segments[: operation.path.count("/") - 1] if operation.allows_slashes else segments
     for segment in segments if operation.closed else fixed:
