@@ -169,6 +169,7 @@ def _print_dataset(name: str, value: dict[str, Any], description: dict[str, Any]
     if service := value["service"]:
         summary["Base path"] = f"/v1/services/{name} ({service['protocol'].upper()})"
         summary["X-Road identifier"] = service["xroad_id"]
+        summary["Number spelling"] = service.get("spelling")
     print_summary(f"dataset {name}", summary)
     if service:
         columns = ("operation", "effect", "request", "persons in request", "persons in response")

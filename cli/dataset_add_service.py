@@ -17,6 +17,13 @@ from cli.output import Output, output_options
 from cli.prompts import Prompter
 from common.click_types import ExistingFile
 
+service_spelling_option = click.option(
+    "--spelling",
+    metavar="TEMPLATE",
+    help="How the service writes resident numbers, such as '###.###.###-##'. '' removes a "
+    "published spelling.",
+)
+
 
 def _pattern_option(name: str, text: str) -> Callable[..., Any]:
     return click.option(name, multiple=True, metavar="PATTERN", help=f"{text}; repeatable.")
@@ -40,6 +47,7 @@ def _pattern_option(name: str, text: str) -> Callable[..., Any]:
     help="Whether the service identifies persons by the number with which they sign in "
     "(resident) or by another (local). Cannot be changed.",
 )
+@service_spelling_option
 @_pattern_option("--operation", "Publish only these operations")
 @_pattern_option("--omit", "Leave out these operations")
 @_pattern_option("--read", "These operations change nothing, like GET and HEAD")
@@ -98,8 +106,10 @@ def dataset_add_service(
         bundle,
         published and client.get(f"/v1/datasets/{published['publisher']}/{name}/description"),
         identifiers=options["identifier"],
+        subject_kind=options["subject_kind"],
         operations=options["operation"],
         xroad_id=options["xroad_id"],
+        spelling=options["spelling"],
     )
     reviews = service_source.load_reviews(proposal, options)
     if path := options["save_review"]:

@@ -163,12 +163,13 @@ def _to_attributes(members: dict[str, Any]) -> SimpleNamespace:
 
 
 def add_declaration(
-    published: Any, patterns: Sequence[str], names: Mapping[str, Any]
+    published: Any, patterns: Sequence[str], names: Mapping[str, Any], spelling: str | None = None
 ) -> dict[str, Any]:
     """Extend the matching operations of a description in JSON form.
 
     Args:
         names: The attributes of a `revisions.Declaration`.
+        spelling: Replaces that of the service, unless it is None.
     """
     description, declaration = _parse_published(published), revisions.Declaration(**names)
     assert description.service is not None
@@ -178,7 +179,17 @@ def add_declaration(
         for name in sorted(match_operations(labels, patterns)):
             operations[name] = revisions.declare(operations[name], declaration)
     service = replace(description.service, operations=tuple(operations.values()))
-    return dict(to_jsonable(replace(description, service=service)))
+    if spelling is not None:
+        service = replace(service, spelling=spelling)
+    return _to_json(replace(description, service=service))
+
+
+def _to_json(description: Description) -> dict[str, Any]:
+    """Leave out an empty spelling, which a node of the previous release would refuse."""
+    members = dict(to_jsonable(description))
+    if not members["service"]["spelling"]:
+        del members["service"]["spelling"]
+    return members
 
 
 def load_reviews(
@@ -272,6 +283,12 @@ def _iter_suggestions(
             "note: a caller can avoid a person's entry, for example with a pattern in place of "
             "her id; the call is still counted for everybody"
         )
+        is_local = "local" in dict(proposal.description.subject_kinds).values()
+        if not (proposal.service.spelling or is_local):
+            yield (
+                "note: resident numbers with added punctuation or a prefix are refused; if the "
+                "service writes them so, declare that, as in --spelling '###.###.###-##'"
+            )
     if any(op.method == "POST" and published[op.name].effect == "write" for op in operations):
         yield "note: only GET and HEAD are assumed to read; mark other reads with --read 'PATTERN'"
     if batches := [each.name for each in operations if is_batch_operation(each)]:
@@ -297,7 +314,7 @@ def confirm_reviews(
         else:
             print_reviews(proposal, reviews)
     with command_errors():
-        return dict(to_jsonable(review.apply_review(proposal, reviews)))
+        return _to_json(review.apply_review(proposal, reviews))
 
 
 def complete_offer(

@@ -34,6 +34,7 @@ LABELS = {
     "protocol": N_("Protocol"),
     "description_digest": N_("Digest"),
     "xroad_id": N_("X-Road identifier"),
+    "spelling": N_("Number spelling"),
     "base_path": N_("Base path"),
     "unpublished_paths": N_("Refused paths"),
     "credential_parameters": N_("Refused parameters"),

@@ -74,6 +74,7 @@ def propose_service(
     subject_kind: SubjectKind | None = None,
     operations: Collection[str] = (),
     xroad_id: str = "",
+    spelling: str | None = None,
     previous: Description | None = None,
 ) -> ServiceProposal:
     """Propose a description. This call blocks, but opens no file and no connection.
@@ -83,6 +84,7 @@ def propose_service(
         identifiers: Names of personal identifiers (`IdentifierMatcher`). Only these get locators.
         subject_kind: Their kind. Without it, the caller must ask before it publishes the service.
         operations: Patterns for the operations to propose, or empty for all.
+        spelling: As in `Service`. By default, the published one.
         previous: The published description. Its operations are only extended (`revisions`).
 
     Raises:
@@ -107,6 +109,8 @@ def propose_service(
     }
     base = previous or Description(to_title(interface.title) or "Service", "", (), None)
     xroad_id = xroad_id or (base.service.xroad_id if base.service else "")
+    if spelling is None:
+        spelling = base.service.spelling if base.service else ""
     service = Service(interface.protocol, hashlib.sha256(data).digest(), proposed, xroad_id)
     paths = list_paths(interface)
     service = block_unpublished_paths(service, paths, base.service)
@@ -114,6 +118,7 @@ def propose_service(
         service,
         base_path=find_base_path(interface, paths),
         credential_parameters=interface.credential_parameters,
+        spelling=spelling,
     )
     fields = (*_list_fields(proposed, summaries), *base.fields)
     identifier = base.subject_field or next(iter(identifiers), None)

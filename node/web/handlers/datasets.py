@@ -7,6 +7,7 @@ from hashlib import sha256
 
 import msgspec
 
+from common.identifiers import NumberFormat
 from contracts import catalogue
 from contracts.consortium import list_serving_nodes
 from contracts.dataset_lifecycle import RESERVED_NAME_MESSAGE
@@ -14,7 +15,7 @@ from contracts.grants import Grant, get_grant
 from contracts.resident_number import get_patterns
 from contracts.services import Operation, Service
 from contracts.state import grants_list
-from ledger.codec import encode
+from ledger.codec import encode, required_rules_version
 from ledger.translations import to_translations
 from node.gateway.drafting.datasets import infer_draft
 from node.gateway.drafting.interfaces import InvalidDescription
@@ -241,6 +242,23 @@ def _convert_service(interface: ServiceInterface) -> Service:
     )
 
 
+def find_spelling_error(department: DepartmentContext, service: Service) -> str | None:
+    """Describe a spelling that the rules in force do not allow, or that fits no resident number."""
+    if not service.spelling:
+        return None
+    rules, required = department.node.rules, required_rules_version(service)
+    if rules < required:
+        return (
+            f"a service's spelling needs rules {required}, but the ledger runs rules {rules}. "
+            "Once the nodes are upgraded, a delegate proposes them with `concordat consortium "
+            f"propose upgrade-rules {required}`. Until then, publish the service without a "
+            "spelling, or as an HTTP table"
+        )
+    # Without patterns, the contract says that the resident number must be declared first.
+    patterns = get_patterns(department.node.view())
+    return NumberFormat(patterns, service.spelling).find_spelling_error() if patterns else None
+
+
 async def _write_dataset(
     department: DepartmentContext,
     token: Token,
@@ -284,6 +302,8 @@ async def _write_dataset(
         retention_ms=offer.retention_ms,
     )
     check_scope(token, f"{department.name}/{offer.name}")
+    if service is not None and (error := find_spelling_error(department, service)) is not None:
+        raise Problem("refused", error, code="invalid-dataset")
     description = await _bind_derived_file(department, offer.name, description)
     store = department.vault.unchecked_fields
     stored = await in_thread(store.get, offer.name)

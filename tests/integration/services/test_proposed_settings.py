@@ -16,7 +16,7 @@ from typing import Any
 import httpx2
 import pytest
 import tomlkit
-from support.service_gateway import APPLICATION_TOKEN, PROVIDER, Gateway, run_gateway
+from support.service_gateway import APPLICATION_TOKEN, CONSUMER, PROVIDER, Gateway, run_gateway
 from support.services import PDF, Received, RegistryService, Reply, registry_service
 
 from integration.services import sample_servers
@@ -164,6 +164,27 @@ def test_person_is_found_in_a_schema_beside_the_wsdl(api: Api) -> None:
     got = api.relayed.post(api.url, content=sample_servers.SOAP_REQUEST, headers=headers | action)
     assert (got.status_code, got.content) == (200, sample_servers.SOAP_RESPONSE)
     assert api.count_accesses(ADA) == [1]
+
+
+@pytest.mark.slow
+def test_spelling_is_kept_by_newer_files_and_declarations_until_it_is_removed(api: Api) -> None:
+    def declare(*options: str) -> None:
+        api.gateway.run(PROVIDER, "dataset", "declare", api.name, *options)
+
+    resident = operation("get_resident", content(record("name")), parameter("ssn", "path"))
+    paths = {"/residents/{ssn}": {"get": resident}}
+    api.publish(paths, "--identifier=ssn", "--spelling=######.##")
+    api.grant()
+    api.publish(paths)
+    declare("--operation=*", "--parameter=language")
+    assert "######.##" in api.gateway.run(CONSUMER, "dataset", "show", f"{PROVIDER}/{api.name}")
+    api.assert_same("GET", "/residents/SYN-01.01")
+    declare("--spelling=###### ##")
+    api.assert_same("GET", "/residents/SYN-01%2001")
+    declare("--spelling=")
+    refused = api.relayed.get("/residents/SYN-01%2001")
+    assert refused.status_code == 400 and "--spelling" in refused.json()["detail"]
+    assert api.count_accesses(ADA) == [2]
 
 
 @pytest.mark.slow

@@ -41,6 +41,9 @@ from unit.contracts.harness import (
 SOAP = Operation(
     "get", "read", "POST", "{urn:a}get", request_subjects=(SubjectLocator("xml", "//id"),)
 )
+BY_LIST = replace(
+    GET, parameters=(Parameter("id", " "),), request_subjects=(SubjectLocator("query", "id"),)
+)
 EVERYTHING: dict[str, Any] = {
     "dataset": "persons",
     "fields": ("find", "get", "move"),
@@ -74,6 +77,7 @@ def grant_everything(scenario: Scenario) -> bytes:
         varied(FIND, discriminator=None),
         describe(SOAP, replace(SOAP, name="again", soap_action="again"), protocol="soap"),
         describe(GET, xroad_id="EE/GOV/70000001/population/persons"),
+        describe(BY_LIST, spelling="##.##"),
     ],
 )
 def test_valid_service(described: Description) -> None:
@@ -110,6 +114,11 @@ def test_valid_service(described: Description) -> None:
         (describe(GET, unpublished_paths=("export",)), "each unpublished path"),
         (describe(GET, protocol="soap"), "SOAP needs"),
         (describe(GET, xroad_id="EE/GOV/1/population"), "xroad_id"),
+        (
+            replace(describe(GET, spelling="##.##"), subject_kinds=(("id_number", "local"),)),
+            "can have a spelling",
+        ),
+        (describe(BY_LIST, spelling="## ##"), "the spelling cannot contain"),
     ],
 )
 def test_invalid_service(described: Description, error: str) -> None:
@@ -118,6 +127,11 @@ def test_invalid_service(described: Description, error: str) -> None:
 
 def test_contract_refuses_invalid_service(scenario: Scenario) -> None:
     assert scenario.codes(write(scenario, "publish", describe(GET, GET))) == ["invalid-dataset"]
+
+
+def test_contract_refuses_a_spelling_under_rules_1(scenario: Scenario) -> None:
+    spelled = describe(GET, spelling="##.##")
+    assert scenario.codes(write(scenario, "publish", spelled)) == ["invalid-dataset"]
 
 
 def test_personal_service_needs_no_locator(scenario: Scenario) -> None:

@@ -10,6 +10,7 @@ import zlib
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
 from starlette.datastructures import FormData
 
 from common.i18n import N_
@@ -35,6 +36,7 @@ from node.web.console.views.publish_dataset import (
     parse_offer,
     submit_dataset,
 )
+from node.web.handlers.datasets import find_spelling_error
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import DatasetBody
 from node.web.handlers.scope import check_scope
@@ -164,6 +166,10 @@ def _parse_service(
         raise invalid_form({"operation": f"{error}. {error.remedy}"}) from None
     content["service"]["description_digest"] = digest.hex()
     content["service"]["xroad_id"] = str(ctx.form.get("xroad_id", "")).strip()
+    spelling = content["service"]["spelling"] = str(ctx.form.get("spelling", "")).strip()
+    service = replace(description.service, spelling=spelling)
+    if (spelling_error := find_spelling_error(ctx.department, service)) is not None:
+        field_errors["spelling"] = spelling_error
     if subject := content["subject_field"]:
         content["subject_kinds"] = {subject: parse_kind(ctx, "subject_kind", field_errors)}
     return parse_offer(ctx, name, dataset, content, field_errors)

@@ -1,7 +1,6 @@
 """A number in a service's declared spelling names the same person as the official one."""
 
 import json
-from urllib.parse import quote
 from xml.sax.saxutils import escape
 
 import pytest

@@ -99,3 +99,26 @@ def test_service_is_published_and_only_its_published_file_is_served(
                 await fetch_service_file(department.node, dataset)
 
     event_loop.run(scenario())
+
+
+def test_spelling_is_checked_confirmed_and_kept(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, {"taxes": "Tax Office"})
+    bootstrap_cluster(cluster, voters=["taxes"])
+
+    async def scenario() -> None:
+        async with (
+            run_node(load_config(cluster["taxes"].folder / "node.toml")) as department,
+            console_session(department, "steward") as visit,
+        ):
+            page = await visit(PAGE, name="persons", upload=PERSONS)
+            [file] = re.findall('name="file" value="([^"]+)"', page.text)
+            form = FORM | {"file": file, "subject_kind": "resident", "spelling": "######.##"}
+            page = await visit(PAGE, stop_at_confirmation=True, **form | {"spelling": "#.#"})
+            assert page.status_code == 422 and "one # for each character" in page.text
+            page = await visit(PAGE, **form | {"subject_kind": "local"})
+            assert page.status_code == 422 and "can have a spelling" in page.text
+            assert "######.##" in (await visit(PAGE, stop_at_confirmation=True, **form)).text
+            assert (await visit(PAGE, **form)).is_success
+            assert 'value="######.##"' in (await visit(PAGE, name="persons", upload=PERSONS)).text
+
+    event_loop.run(scenario())
