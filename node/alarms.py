@@ -107,9 +107,10 @@ ALARMS: dict[str, Explanation] = {
     "unreadable-number": Explanation(
         "A service's response or a gateway's report had a value that should be a resident number, "
         "but is none. The exchange was not stopped, and may be missing from that person's log.",
-        "Tell the data protection officer. Have the service or gateway write numbers without added "
-        "punctuation, or correct the operation's locators. The alarm ends 14 days after the last "
-        "occurrence.",
+        "Tell the data protection officer. If a service adds punctuation, declare that with "
+        "`concordat dataset declare SERVICE --spelling TEMPLATE`. Otherwise have the gateway write "
+        "official numbers, or correct the operation's locators. The alarm ends 14 days after the "
+        "last occurrence.",
     ),
     "report-refused": Explanation(
         "The node refused a gateway's report of an exchange that had already taken place. Unless "

@@ -4,7 +4,7 @@ import asyncio
 import secrets
 
 from common.error_codes import is_failure
-from common.identifiers import describe_format
+from common.identifiers import describe_format, describe_service_format
 from contracts.exchanges import Receipt
 from contracts.external_exchanges import Report, external_exchange_id
 from contracts.grants import Grant, find_grant_refusal
@@ -100,8 +100,10 @@ class ExternalAuthorizer:
         view = self._node.executed_view()
         access = resolve_access(view, grant, dataset, exchange, exchange_id)
         if access.has_unreadable_number:
-            detail = f"a subject is no resident number; {describe_format(get_patterns(view))}"
-            raise ExchangeRefused("invalid-report", detail)
+            remedy = describe_format(get_patterns(view))
+            if dataset.service is not None:
+                remedy = describe_service_format(get_patterns(view), dataset.service.spelling)
+            raise ExchangeRefused("invalid-report", f"a subject is no resident number; {remedy}")
         amount = Counts(0, exchange.rows, exchange.size_bytes)
         try:
             raise_if_refused(await self._reservations.begin(grant, time_ms=now_ms))
