@@ -1,6 +1,8 @@
 """An SMTP server for tests, built on aiosmtpd, with optional STARTTLS and authentication."""
 
+import asyncio
 import ssl
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -22,12 +24,47 @@ class MailServer:
         mails: Accepted messages. An added `Envelope-To` header lists the actual recipients.
         refused: Recipient addresses to reject.
         password: The password that AUTH accepts.
+        failures: A negative reply to give once, by step: "MAIL", a recipient's address, "DATA"
+            (the command), "content" or "QUIT". An empty one closes the connection instead.
+        held: Steps whose reply waits until they are removed. Held content is already in `mails`.
+        is_holding: Set once a reply waits.
+        steps: The steps that clients have reached, in order.
     """
 
     port: int
     mails: list[EmailMessage] = field(default_factory=list)
     refused: set[str] = field(default_factory=set)
     password: str = ""
+    failures: dict[str, str] = field(default_factory=dict)
+    held: set[str] = field(default_factory=set)
+    is_holding: threading.Event = field(default_factory=threading.Event)
+    steps: list[str] = field(default_factory=list)
+
+    def count_copies(self, *addresses: str) -> list[int]:
+        """Return how many emails each address has received."""
+        return [sum(each in mail["Envelope-To"] for mail in self.mails) for each in addresses]
+
+    async def reach(self, server: SMTP, step: str) -> str | None:
+        """Wait while a step is held, and return its failure, if any."""
+        self.steps.append(step)
+        while step in self.held:
+            self.is_holding.set()
+            await asyncio.sleep(0.005)
+        failure = self.failures.pop(step, None)
+        if failure == "":
+            assert server.transport is not None
+            server.transport.close()
+            return "421 never sent"
+        return failure
+
+    async def handle_MAIL(  # noqa: N802 - aiosmtpd's hook name
+        self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
+    ) -> str:
+        envelope.mail_from = address
+        return await self.reach(server, "MAIL") or "250 OK"
+
+    async def handle_QUIT(self, server: SMTP, session: Session, envelope: Envelope) -> str:  # noqa: N802
+        return await self.reach(server, "QUIT") or "221 Bye"
 
     def authenticate(
         self,
@@ -46,6 +83,8 @@ class MailServer:
     async def handle_RCPT(  # noqa: N802 - aiosmtpd's hook name
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
+        if failure := await self.reach(server, address):
+            return failure
         if address in self.refused:
             return "550 no such recipient"
         envelope.rcpt_tos.append(address)
@@ -58,8 +97,22 @@ class MailServer:
         content = content.replace(b"\r\n", b"\n")
         mail = message_from_bytes(content, EmailMessage, policy=policy.default)
         mail["Envelope-To"] = ", ".join(envelope.rcpt_tos)
-        self.mails.append(mail)
-        return "250 OK"
+        if "content" not in self.failures:
+            self.mails.append(mail)
+        return await self.reach(server, "content") or "250 OK"
+
+
+class _Session(SMTP):
+    async def smtp_DATA(self, arg: str) -> None:  # noqa: N802 - aiosmtpd has no hook before 354
+        if failure := await self.event_handler.reach(self, "DATA"):
+            await self.push(failure)
+        else:
+            await super().smtp_DATA(arg)
+
+
+class _Controller(Controller):
+    def factory(self) -> SMTP:
+        return _Session(self.handler, **self.SMTP_kwargs)
 
 
 @contextmanager
@@ -71,7 +124,7 @@ def mail_server(context: ssl.SSLContext | None = None, *, port: int = 0) -> Iter
         port: The port to listen on; 0 picks a free one.
     """
     handler = MailServer(port or free_ports(1)[0])
-    controller = Controller(
+    controller = _Controller(
         handler,
         hostname="127.0.0.1",
         port=handler.port,

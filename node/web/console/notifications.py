@@ -1,7 +1,9 @@
 """Email notifications about decisions, votes, changes of access and of datasets, and health.
 
-Each email is a digest of all new items. An item is announced once, and again shortly before its
-deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
+Each email is a digest of all new items. An item is announced to each recipient once, and again
+shortly before its deadline. A recipient whom the mail server refuses is retried alone.
+
+Titles are untrusted, so they are reduced to one short line and never appear in headers.
 A grant's terms are listed in full, but without the consumer's free text, which might name people.
 
 If a department has several nodes, the running node with the lowest id sends the emails. The others
@@ -13,9 +15,11 @@ import json
 import re
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from email.message import EmailMessage
 from email.utils import localtime, make_msgid
+from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -32,7 +36,7 @@ from contracts.text_formatting import is_printable
 from ledger.quotas import select_fairly
 from node.alarms import Alarm
 from node.errors import NodeError
-from node.outbound.mail import deliver
+from node.outbound.mail import RecipientsRefused, Reply, deliver
 from node.replication.storage.ledger_view import LedgerView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
@@ -55,10 +59,10 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.health.checks import HealthCheck
 
 POLL_INTERVAL_S = 300.0
-"""Interval between polls for pending items. A poll sends at most one email per role."""
+"""Interval between polls for pending items. A poll sends at most one email per role and address."""
 
 BACKOFF_S_MAX = 3_600.0
-"""Longest backoff after the mail server failed to accept an email."""
+"""Longest backoff after the mail server failed to accept an email, or rejected an address."""
 
 COOLDOWN_MS = 3_600_000
 """Minimum interval between emails about items from one department, which prevents flooding."""
@@ -257,6 +261,13 @@ def _to_printable(text: str) -> str:
     return "".join(character if is_printable(character) else " " for character in text)
 
 
+class _Refusal(NamedTuple):
+    """Why the mail server refused an address, and when, on the monotonic clock."""
+
+    reply: Reply
+    time_s: float
+
+
 class Notifier:
     """Sends one department's notification emails from this node."""
 
@@ -272,8 +283,10 @@ class Notifier:
         self._translator = Translator(config.mail.language, config.console.zone)
         self._path = config.path(config.node.spool) / ANNOUNCED_FILE
         self._announced = self._load_announced()
+        self._saved = dict(self._announced)
         self._missed_polls = 0
-        self._last_sent_ms: dict[tuple[str, str], int] = {}
+        self._last_sent_ms: dict[tuple[str, str], int] = {}  # by `_recipient_key` and origin
+        self._refusals: dict[str, _Refusal] = {}  # by address
         self._interval_s = POLL_INTERVAL_S
 
     async def run(self) -> None:
@@ -284,28 +297,46 @@ class Notifier:
 
     async def _poll_with_backoff(self) -> float:
         """Poll once and return the seconds until the next poll (exponential backoff on failure)."""
-        alarms, department_name = self._department.node.alarms, self._department.name
+        rejected = [
+            address
+            for address, (reply, time_s) in self._refusals.items()
+            if not reply.is_transient and time.monotonic() - time_s < BACKOFF_S_MAX
+        ]
         try:
-            await self.poll()
+            # A refused address has its own schedule, and must not delay the others' emails.
+            with suppress(RecipientsRefused):
+                await self.poll(skip=rejected)
         except NodeError as error:
             self._interval_s = min(2 * self._interval_s, BACKOFF_S_MAX)
-            alarm = Alarm("email-failed", f"{error}. {error.remedy}", department_name)
-            alarms.activate(alarm, about=department_name)
+            problem = f"{error}. {error.remedy}"
         else:
             self._interval_s = POLL_INTERVAL_S
+            # Without the reply's text: its queue id would make this a new warning every time.
+            problem = "; ".join(
+                f"{self._department.config.mail.server} {reply.verb} {address} ({reply.code})"
+                for address, (reply, _) in sorted(self._refusals.items())
+            )
+        alarms, department_name = self._department.node.alarms, self._department.name
+        if problem:
+            alarms.activate(Alarm("email-failed", problem, department_name), about=department_name)
+        else:
             alarms.clear("email-failed", about=department_name)
         return self._interval_s
 
-    async def poll(self) -> None:
-        """Send the new items, in one email per role.
+    async def poll(self, *, skip: Collection[str] = ()) -> None:
+        """Send the new items, in one email for the recipients of a role who lack the same ones.
 
         While the node is behind the ledger, it sends only health warnings, because the other items
         may be outdated.
 
+        Args:
+            skip: Addresses whose items wait for a later poll.
+
         Raises:
-            NodeError: An email could not be delivered.
+            RecipientsRefused: The mail server refused every recipient of a role.
+            NodeError: An email could not be delivered for another reason.
         """
-        department, before = self._department, dict(self._announced)
+        department = self._department
         now_ms, sender = department.node.ledger_clock.now_ms(), self._current_sender()
         visible = {check.key for check in department.health_checks}
         warnings = [
@@ -313,57 +344,120 @@ class Notifier:
             for check in department.health.warning_tracker.select(department.health.checks)
             if check.key in visible
         ]
+        self._refusals = {each: self._refusals[each] for each in self._refusals if each in skip}
+        announce = partial(self._announce, now_ms=now_ms, skip=skip)
         try:
-            failures = [await self._announce("operator", warnings, now_ms=now_ms, sends=True)]
+            failures = await announce("operator", warnings, sends=True)
             if department.health.not_ready_reason() is None and sender != "unclear":
                 pending = await in_thread(self._pending, now_ms)
                 for role in ("steward", "delegate"):
                     items = [each for each in pending if each.role == role]
-                    sends = sender == "this"
-                    failures.append(await self._announce(role, items, now_ms=now_ms, sends=sends))
+                    failures += await announce(role, items, sends=sender == "this")
         finally:
-            if self._announced != before:
-                content = json.dumps(self._announced, indent=1).encode()
-                await in_thread(write_atomically, self._path, content, mode=0o600)
-        if failure := next(filter(None, failures), None):
-            raise failure
+            await self._save_announced()
+        if failures:  # preferably one that calls for a backoff
+            raise min(failures, key=lambda each: isinstance(each, RecipientsRefused))
 
     async def _announce(
-        self, role: str, pending: Sequence[Notification], *, now_ms: int, sends: bool
-    ) -> NodeError | None:
+        self,
+        role: str,
+        pending: Sequence[Notification],
+        *,
+        now_ms: int,
+        skip: Collection[str],
+        sends: bool,
+    ) -> list[NodeError]:
         """Email a role's new items, and forget those that are no longer pending.
 
         Args:
             sends: False if another node sends the email, so that this one only keeps track.
 
         Returns:
-            Why the email could not be delivered, or None. Other roles may still get theirs.
+            Why emails could not be delivered. Other roles may still get theirs.
         """
-        stages = {each.key: _stage(each, now_ms) for each in pending}
-        announced = self._announced[role] = {  # min() rearms the reminder of a postponed deadline
-            key: min(stage, stages[key])
-            for key, stage in self._announced.get(role, {}).items()
-            if key in stages
-        }
-        monotonic_ms = time.monotonic_ns() // 1_000_000  # ledger time can stand still
-        new = [
-            each
-            for each in sorted(pending, key=_by_deadline)
-            if announced.get(each.key, 0) < stages[each.key]
-            and monotonic_ms - self._last_sent_ms.get((role, each.origin), -COOLDOWN_MS)
-            >= COOLDOWN_MS
-        ]
-        config = self._department.config
-        if not (new and config.mail.recipients[role]):
-            return None
-        if sends:
+        everyone = dict.fromkeys(self._department.config.mail.recipients[role])
+        items = {each.key: each for each in sorted(pending, key=_by_deadline)}
+        stages = {key: _stage(item, now_ms) for key, item in items.items()}
+        self._prune_announced(role, everyone, stages)
+        addresses_by_keys: dict[tuple[str, ...], list[str]] = {}
+        for address in everyone:
+            keys = self._select_new(_recipient_key(role, address), items, stages)
+            if keys and address not in skip:
+                addresses_by_keys.setdefault(keys, []).append(address)
+
+        def record(new: Sequence[Notification], addresses: Sequence[str]) -> None:
+            for recipient in (_recipient_key(role, address) for address in addresses):
+                self._last_sent_ms |= {(recipient, each.origin): _monotonic_ms() for each in new}
+                announced = self._announced[recipient]
+                self._announced[recipient] = announced | {
+                    each.key: stages[each.key] for each in new
+                }
+
+        failures: list[NodeError] = []
+        for keys, addresses in addresses_by_keys.items():
+            new = [items[key] for key in keys]
+            if not sends:
+                record(new, addresses)
+                continue
             try:
-                await deliver(config, await in_thread(self._build_email, role, new))
+                email = await in_thread(self._build_email, role, new)
+                await self._send(email, addresses, partial(record, new))
+            except RecipientsRefused as error:
+                if everyone.keys() <= self._refusals.keys():
+                    failures.append(error)
             except NodeError as error:
-                return error
-        self._last_sent_ms |= {(role, each.origin): monotonic_ms for each in new}
-        self._announced[role] = announced | {each.key: stages[each.key] for each in new}
-        return None
+                failures.append(error)
+            await self._save_announced()  # the next email may take minutes
+        return failures
+
+    async def _send(
+        self,
+        email: EmailMessage,
+        addresses: Sequence[str],
+        on_sent: Callable[[Sequence[str]], None],
+    ) -> None:
+        """Send an email to the addresses that the server accepts, and pass those to `on_sent`.
+
+        Raises:
+            NodeError: Nobody got the email.
+        """
+        config = self._department.config
+        while True:  # each refusal shortens the list
+            try:
+                return await deliver(config, email, addresses, on_sent=partial(on_sent, addresses))
+            except RecipientsRefused as error:
+                for address, reply in error.replies.items():
+                    log.warning(
+                        "the mail server refused a recipient", address=address, reply=str(reply)
+                    )
+                    self._refusals[address] = _Refusal(reply, time.monotonic())
+                addresses = [each for each in addresses if each not in error.replies]
+                if not addresses:
+                    raise
+
+    def _prune_announced(
+        self, role: str, addresses: Collection[str], stages: Mapping[str, int]
+    ) -> None:
+        """Keep only a role's current addresses, and their items that are still pending."""
+        before = self._announced
+        self._announced = {name: before[name] for name in before if name.partition(" ")[0] != role}
+        for recipient in (_recipient_key(role, address) for address in addresses):
+            known = before.get(recipient, before.get(role, {}))  # 0.5.0 stored one list per role
+            self._announced[recipient] = {  # min() rearms the reminder of a postponed deadline
+                key: min(stage, stages[key]) for key, stage in known.items() if key in stages
+            }
+
+    def _select_new(
+        self, recipient: str, items: Mapping[str, Notification], stages: Mapping[str, int]
+    ) -> tuple[str, ...]:
+        """Return the keys of the items that are due to be announced to a recipient."""
+        cooled_ms = _monotonic_ms() - COOLDOWN_MS
+        return tuple(
+            key
+            for key, item in items.items()
+            if self._announced[recipient].get(key, 0) < stages[key]
+            and self._last_sent_ms.get((recipient, item.origin), cooled_ms) <= cooled_ms
+        )
 
     def _pending(self, now_ms: int) -> list[Notification]:
         """Return the pending items on the ledger. Blocks."""
@@ -488,11 +582,25 @@ class Notifier:
             yield from (f"    {_sanitize_line(line)}" for line in row.changes)
 
     def _load_announced(self) -> dict[str, dict[str, int]]:
-        """Return the stage of each announced item, by role and key."""
+        """Return the stage of each announced item, by `_recipient_key` and the item's key."""
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=dict[str, dict[str, int]])
         except OSError, msgspec.DecodeError:
             return {}
+
+    async def _save_announced(self) -> None:
+        if self._announced != self._saved:
+            content = json.dumps(self._announced, indent=1).encode()
+            await in_thread(write_atomically, self._path, content, mode=0o600)
+            self._saved = dict(self._announced)
+
+
+def _recipient_key(role: str, address: str) -> str:
+    return f"{role} {address}"
+
+
+def _monotonic_ms() -> int:
+    return time.monotonic_ns() // 1_000_000  # ledger time can stand still
 
 
 def _by_deadline(notification: Notification) -> tuple[float, str]:
