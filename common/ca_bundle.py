@@ -6,8 +6,9 @@ from pathlib import Path
 
 import httpx2
 
-from common.connection_faults import ConnectionFault, diagnose
+from common.connection_faults import CERTIFICATE_DEFECTS, ConnectionFault, diagnose
 from common.text_files import is_utf16_file, read_pem_file
+from common.tls import create_client_context
 
 UNTRUSTED_REMEDY = "Specify your CA certificate as a PEM file, with --ca FILE or SSL_CERT_FILE."
 """The remedy for a certificate that no trusted CA issued."""
@@ -22,6 +23,7 @@ _REMEDIES = {
     ),
     ConnectionFault.WRONG_NAME: "Use the host name from the node's certificate in --url.",
     ConnectionFault.UNTRUSTED: UNTRUSTED_REMEDY,
+    **{fault: fault.remedy for fault in CERTIFICATE_DEFECTS},
 }
 
 
@@ -40,7 +42,7 @@ def trust_ca(url: str, certificates: str | None) -> None:
 
 
 def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
-    """Return the value of httpx2's `verify` argument for a node's URL.
+    """Return the value of httpx2's `verify` argument for a node's or a webhook's URL.
 
     The trusted CAs are those in SSL_CERT_FILE or SSL_CERT_DIR, or else the system's. Those of
     `trust_ca` replace all but SSL_CERT_FILE, which many machines set for every program.
@@ -55,9 +57,9 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
         ca_file = os.environ.get("SSL_CERT_FILE") or None
         if ca_file and is_utf16_file(Path(ca_file)):
             certificates, ca_file = read_pem_file(Path(ca_file)) + certificates, None
-        if certificates:
-            return ssl.create_default_context(cafile=ca_file, cadata=certificates)
-        return httpx2.create_ssl_context()
+        if certificates or ca_file:
+            return create_client_context(ca_file=ca_file, ca_certificates=certificates or None)
+        return httpx2.create_ssl_context()  # also finds the authorities of macOS and Windows
     except OSError as error:
         bundle_path = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
         raise InvalidCaBundle(f"{bundle_path} contains no CA certificate: {error}") from None
@@ -66,3 +68,14 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
 def get_tls_remedy(error: httpx2.HTTPError) -> str | None:
     """Return the remedy for a TLS certificate error, or None for any other error."""
     return _REMEDIES.get(diagnose(error))
+
+
+def describe_tls_failure(error: httpx2.HTTPError) -> str | None:
+    """Return why the certificate of a server other than a node was rejected, and what to do.
+
+    The text names no host. Returns None for any other error.
+    """
+    fault = diagnose(error)
+    if fault is ConnectionFault.UNTRUSTED:
+        return f"{fault.reason}. Add its CA certificate to the PEM file in SSL_CERT_FILE"
+    return f"{fault.reason}. {fault.remedy.removesuffix('.')}" if fault in _REMEDIES else None

@@ -8,6 +8,12 @@ from enum import Enum
 
 import httpx2
 
+_CA_EXTENSIONS_REMEDY = (
+    "Have the CA's certificate issued again, with the same key and name and with the extensions "
+    "basicConstraints=critical,CA:TRUE, keyUsage=critical,keyCertSign,cRLSign and "
+    "subjectKeyIdentifier=hash. Then replace your copy of it."
+)
+
 
 class ConnectionFault(Enum):
     """A cause of a failed connection.
@@ -27,12 +33,45 @@ class ConnectionFault(Enum):
     )
     WRONG_NAME = (
         "its TLS certificate is for another host name",
-        "Use a host name from the server's certificate, or have one issued for this name.",
+        "Use a host name from the server's certificate, or have one issued with this name in "
+        "subjectAltName.",
     )
     UNTRUSTED = (
         "its TLS certificate is not from a trusted authority",
         "Add the CA certificate to ca_file under [outgoing], or to a source's own ca_file. The "
         "server must send any intermediate certificates.",
+    )
+    NO_KEY_USAGE = (
+        "the certificate of its CA lacks the extension keyUsage with keyCertSign",
+        _CA_EXTENSIONS_REMEDY,
+    )
+    NO_BASIC_CONSTRAINTS = (
+        "the certificate of its CA lacks a critical extension basicConstraints with CA:TRUE, or "
+        "keyUsage with keyCertSign",
+        _CA_EXTENSIONS_REMEDY,
+    )
+    NO_SUBJECT_KEY_ID = (
+        "the certificate of its CA lacks the extension subjectKeyIdentifier",
+        _CA_EXTENSIONS_REMEDY,
+    )
+    NO_AUTHORITY_KEY_ID = (
+        "its TLS certificate, or an intermediate one, lacks the extension authorityKeyIdentifier",
+        "Have that certificate issued again with the extension authorityKeyIdentifier=keyid.",
+    )
+    WRONG_PURPOSE = (
+        "its TLS certificate is not meant for a server",
+        "Have the certificate issued again with the extensions extendedKeyUsage=serverAuth and "
+        "keyUsage=digitalSignature, by a CA that may issue it.",
+    )
+    WEAK_CERTIFICATE = (
+        "its TLS certificate, or that of its CA, has a weak key or signature",
+        "Have that certificate issued again, with SHA-256 and an EC key or an RSA key of at least "
+        "2048 bits.",
+    )
+    INVALID_CERTIFICATE = (
+        "its TLS certificate, or that of its CA, is invalid",
+        "Find the defect with `openssl verify -x509_strict -CAfile ca.pem server.pem`, and have "
+        "that certificate issued again.",
     )
     CLIENT_CERTIFICATE = (
         "it requires a valid client certificate",
@@ -76,7 +115,20 @@ class ConnectionFault(Enum):
         self.remedy = remedy
 
 
+_DEFECT_CODES = {
+    **dict.fromkeys((32, 81, 92), ConnectionFault.NO_KEY_USAGE),
+    **dict.fromkeys((79, 82, 89), ConnectionFault.NO_BASIC_CONSTRAINTS),
+    86: ConnectionFault.NO_SUBJECT_KEY_ID,
+    85: ConnectionFault.NO_AUTHORITY_KEY_ID,
+    26: ConnectionFault.WRONG_PURPOSE,
+    **dict.fromkeys((66, 67, 68), ConnectionFault.WEAK_CERTIFICATE),
+}
+
+CERTIFICATE_DEFECTS = frozenset({*_DEFECT_CODES.values(), ConnectionFault.INVALID_CERTIFICATE})
+"""The faults that only a new certificate corrects, whichever program connects."""
+
 _VERIFY_CODES = {
+    **_DEFECT_CODES,
     9: ConnectionFault.NOT_YET_VALID,
     10: ConnectionFault.EXPIRED,
     **dict.fromkeys((2, 7, 18, 19, 20, 21), ConnectionFault.UNTRUSTED),
@@ -92,7 +144,7 @@ def diagnose(error: BaseException | None) -> ConnectionFault:
     while error is not None:
         match error:
             case ssl.SSLCertVerificationError(verify_code=code):
-                return _VERIFY_CODES.get(code, ConnectionFault.UNKNOWN)
+                return _VERIFY_CODES.get(code, ConnectionFault.INVALID_CERTIFICATE)
             case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE"):
                 return ConnectionFault.NO_TLS
             case ssl.SSLError(reason=str(reason)) if re.search("ALERT.*(CERTIFICATE|_CA)", reason):

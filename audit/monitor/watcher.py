@@ -25,6 +25,7 @@ from audit.monitor.nodes import (
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.mirror_source import STATUS_FILE, MirrorDamaged, read_status
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
+from common.ca_bundle import describe_tls_failure
 from common.paths import path_exists
 from common.proxy import describe_proxy_failure
 from ledger.anchors import Anchor
@@ -164,7 +165,8 @@ class Watcher:
                         continue
             except httpx2.HTTPError as failure:
                 # The failure's message may contain the URL, which is a secret.
-                return describe_proxy_failure(url) or type(failure).__name__
+                reason = describe_tls_failure(failure) or describe_proxy_failure(url)
+                return reason or type(failure).__name__
             self.store.mark_delivered(finding.id)
             self.undelivered -= 1
         return error

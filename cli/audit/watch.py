@@ -20,6 +20,7 @@ from cli.audit.mirror_options import mirror_option
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, error_console, output_options
 from cli.proof_files import GenesisOption, find_genesis
+from common.ca_bundle import InvalidCaBundle, load_ca_bundle
 from common.paths import is_directory, path_exists
 from common.tokens import read_token
 from ledger.errors import NewerVersion
@@ -90,8 +91,7 @@ def watch_command(
         mirror_path.mkdir(parents=True, exist_ok=True)
     elif not is_directory(mirror_path):
         raise CommandError(f"there is no mirror in {mirror_path}", "Pass --genesis to create it.")
-    may_use_proxy = (webhook or "").lower().startswith("https:")  # a proxy can read plain HTTP
-    with FindingStore.open(mirror_path) as store, httpx2.Client(trust_env=may_use_proxy) as http:
+    with FindingStore.open(mirror_path) as store, _create_webhook_client(webhook or "") as http:
         watcher = Watcher(mirror_path, store, nodes, genesis, 60_000 * unavailable_minutes)
         if metrics_listen is not None:
             _serve_metrics(watcher, metrics_listen)
@@ -106,6 +106,15 @@ def watch_command(
             _report_round(run_round(), output)
         else:
             _repeat(run_round, interval_seconds, output)
+
+
+def _create_webhook_client(url: str) -> httpx2.Client:
+    if not url.lower().startswith("https:"):
+        return httpx2.Client(trust_env=False)  # a proxy can read plain HTTP
+    try:
+        return httpx2.Client(verify=load_ca_bundle(url))
+    except InvalidCaBundle as error:
+        raise CommandError(str(error), "Correct that file, or unset the variable.") from None
 
 
 def _report_round(result: Round, output: Output) -> None:

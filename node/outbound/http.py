@@ -9,7 +9,7 @@ HTTP bypasses that proxy, which could read its records and credentials.
 import os
 import ssl
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 from typing import Self
@@ -17,6 +17,7 @@ from typing import Self
 import httpx2
 
 from common.proxy import InvalidProxy, get_no_proxy, is_exempt, parse_proxy_url
+from common.tls import create_client_context
 from node.config import Config, OutgoingSection
 from node.errors import ConfigInvalid
 from node.outbound.deadline_client import DeadlineClient, ProxySelector
@@ -86,13 +87,17 @@ class Outgoing:
             OSError: `ca_file` or `certificate` is unusable.
             ConfigInvalid: `outgoing.ca_file` has become unusable.
         """
-        with nullcontext() if ca_file is None else as_utf8_file(ca_file) as authorities:
-            context = ssl.create_default_context(cafile=authorities)
+        with ExitStack() as stack:
+
+            def convert(path: Path) -> Path:
+                return stack.enter_context(as_utf8_file(path))
+
+            context = create_client_context(
+                ca_file=ca_file and convert(ca_file),
+                certificate=certificate and (convert(certificate[0]), convert(certificate[1])),
+            )
         if ca_file is None and self._ca_file is not None:
             self._add_authorities(context, self._ca_file)
-        if certificate is not None:
-            with as_utf8_file(certificate[0]) as chain, as_utf8_file(certificate[1]) as key:
-                context.load_cert_chain(chain, key, password="")  # never prompt on the terminal
         return context
 
     def create_client(self, *, headers: Mapping[str, str]) -> DeadlineClient:

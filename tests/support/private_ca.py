@@ -11,13 +11,18 @@ from cryptography.x509.oid import NameOID
 
 
 def issue_certificates(
-    folder: Path, days: tuple[int, int] = (-1, 30), *, address: str = "127.0.0.1"
+    folder: Path,
+    days: tuple[int, int] = (-1, 30),
+    *,
+    address: str = "127.0.0.1",
+    without: type[x509.ExtensionType] | None = None,
 ) -> None:
     """Write a CA certificate (city.pem) and a server certificate and key (apps.pem, apps.key).
 
     Args:
         days: Start and end of the server certificate's validity, in days from now.
         address: The IP address that it names.
+        without: An extension that both certificates lack.
     """
     ca_key, server_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     city = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "City")])
@@ -32,28 +37,31 @@ def issue_certificates(
     )
     now = datetime.now(UTC)
 
-    def certificate(
-        subject: x509.Name, key: ec.EllipticCurvePrivateKey, days: tuple[int, int] = (-1, 30)
-    ) -> x509.CertificateBuilder:
-        return (
+    def write(
+        name: str,
+        subject: x509.Name,
+        key: ec.EllipticCurvePrivateKey,
+        days: tuple[int, int],
+        *extensions: x509.ExtensionType,
+    ) -> None:
+        builder = (
             x509.CertificateBuilder(city, subject, key.public_key(), x509.random_serial_number())
             .not_valid_before(now + timedelta(days=days[0]))
             .not_valid_after(now + timedelta(days=days[1]))
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
-            .add_extension(issuer, False)
         )
-
-    root = (
-        certificate(city, ca_key, (-1, max(30, days[1])))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
-        .add_extension(x509.KeyUsage(key_cert_sign=True, **usage), True)
-    )
-    leaf = certificate(node, server_key, days).add_extension(
-        x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))]), False
-    )
-    for name, builder in (("city.pem", root), ("apps.pem", leaf)):
+        identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        for extension in (identifier, issuer, *extensions):
+            if type(extension) is not without:
+                is_critical = isinstance(extension, x509.BasicConstraints | x509.KeyUsage)
+                builder = builder.add_extension(extension, is_critical)
         signed = builder.sign(ca_key, hashes.SHA256())
         (folder / name).write_bytes(signed.public_bytes(serialization.Encoding.PEM))
+
+    is_ca = x509.BasicConstraints(ca=True, path_length=None)
+    may_sign = x509.KeyUsage(key_cert_sign=True, **usage)
+    write("city.pem", city, ca_key, (-1, max(30, days[1])), is_ca, may_sign)
+    names = x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))])
+    write("apps.pem", node, server_key, days, names)
     form = serialization.PrivateFormat.PKCS8
     secret = server_key.private_bytes(
         serialization.Encoding.PEM, form, serialization.NoEncryption()

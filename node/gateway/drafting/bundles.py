@@ -4,12 +4,12 @@ The ledger has the digest of that file, and nodes serve only that file. So a run
 follows a reference, and neither do the clients that read the description from it.
 """
 
-import ssl
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 import httpx2
 
+from common.tls import create_client_context
 from node.gateway.drafting.interfaces import InvalidDescription, is_xml
 from node.gateway.drafting.json_schemas import as_node, as_text, parse_document
 from node.gateway.drafting.openapi_bundle import bundle_openapi
@@ -88,7 +88,7 @@ def _download(source: str) -> Bundle:
     with httpx2.Client(
         auth=(given.username, given.password) if given.userinfo else None,
         headers={"Accept": _ACCEPT, "Accept-Encoding": "identity"},
-        verify=ssl.create_default_context(),
+        verify=create_client_context(),
         timeout=60,
         trust_env=False,
     ) as client:

@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
+from common.ca_bundle import describe_tls_failure
 from common.paths import is_regular_file
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.sources.service import DESCRIPTION_BYTES_MAX
@@ -170,7 +171,8 @@ class OriginReader(FileReader):
                         return self._read_body(response, bytes_max)
                     url = self._redirects[location] = self.locate(response.headers["location"], url)
         except httpx2.HTTPError as error:
-            raise UnusableReference(f"the download failed ({error})") from None
+            reason = describe_tls_failure(error) or f"the download failed ({error})"
+            raise UnusableReference(reason) from None
         raise UnusableReference("it is redirected too often; check the URL")
 
     def _read_body(self, response: httpx2.Response, bytes_max: int) -> bytes:
