@@ -126,8 +126,8 @@ ALARMS: dict[str, Explanation] = {
         "who can verify it with `concordat audit check`.",
     ),
     "email-failed": Explanation(
-        "The mail server does not accept email from this node. Messages stay queued, and the "
-        "node retries at least once an hour.",
+        "The mail server does not accept email from this node, or for one of the recipients. "
+        "Their messages stay queued, and the node retries at least once an hour.",
         "Run `concordat-node doctor` to test the server and every address. Correct `[mail]`, "
         "then restart the node.",
     ),

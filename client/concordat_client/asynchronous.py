@@ -116,7 +116,14 @@ Only the node knows whether a service call is safe to repeat. It refuses the ret
 _UNSENT_ERRORS = (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout)
 
 _CA_REMEDY = "Set SSL_CERT_FILE to a PEM file of the CA that issued the node's certificate."
+_DEFECT_REMEDY = (
+    "Ask the node's operator for certificates that conform to RFC 5280. The CA's needs "
+    "basicConstraints=critical,CA:TRUE, keyUsage=critical,keyCertSign and subjectKeyIdentifier. "
+    "The node's needs authorityKeyIdentifier, and must allow serverAuth. Both need SHA-256, and "
+    "an EC key or an RSA key of at least 2048 bits."
+)
 _CERTIFICATE_REMEDIES = {  # by OpenSSL's X509_V_ERR_* code
+    **dict.fromkeys((26, 32, 66, 67, 68, *range(78, 95)), _DEFECT_REMEDY),
     **dict.fromkeys((9, 10), "If this machine's clock is right, the node needs a new certificate."),
     **dict.fromkeys((62, 64), "Use a host name from the node's certificate in the URL."),
 }

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import httpx2
 import pytest
+from concordat_client import AsyncClient, Client, ConcordatError
 from cryptography import x509
 from support.json_api import JsonApi, json_api, read
 from support.private_ca import issue_certificates
@@ -146,6 +147,22 @@ def connect_description(server: Server) -> str:
     except InvalidDescription as error:
         return str(error)
     return ""
+
+
+def connect_client(server: Server) -> str:
+    with pytest.raises(ConcordatError) as raised, Client(server.url, "token") as client:
+        list(client.list_datasets())  # the server is no node
+    return str(raised.value)
+
+
+def connect_async_client(server: Server) -> str:
+    async def list_datasets() -> None:
+        async with AsyncClient(server.url, "token") as client:
+            await anext(client.list_datasets())
+
+    with pytest.raises(ConcordatError) as raised:
+        asyncio.run(list_datasets())
+    return str(raised.value)
 
 
 CONNECTIONS: list[Callable[[Server], str]] = [
