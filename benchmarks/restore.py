@@ -43,7 +43,7 @@ def restore(directory: Path, settings: Settings, *_: object) -> Iterator[Figures
         yield _measure_backup(aged, backup)
         copied_s = _measure_restore(aged, backup)
         yield {f"with a copy: {step}, s": time_s for step, time_s in copied_s.items()}
-        _measure_backup(aged, backup)  # or the requests for My data would be lost with the vault
+        _measure_backup(aged, backup)  # or the second restore would have more to catch up on
         replayed_s = _measure_restore(aged, backup, "--no-ledger-copy")
         yield {f"without a copy: {step}, s": time_s for step, time_s in replayed_s.items()}
     yield {f"{step}: with a copy ÷ without": copied_s[step] / replayed_s[step] for step in copied_s}

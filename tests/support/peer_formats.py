@@ -19,6 +19,7 @@ from node.admin.server.drain import DrainStatus
 from node.gateway.exchange import messages as exchange
 from node.gateway.exchange.provider.shared_usage import GrantUsage
 from node.gateway.exchange.provider.subject_census import CountedTagsRequest
+from node.gateway.exchange.sealed_copies import protocol as copies
 from node.gateway.exchange.subject_tags import SharedKey
 from node.privacy.access_logs import access_log
 from node.privacy.consent.fetcher import ConsentCopy, FetchRequest
@@ -67,6 +68,7 @@ PEER_FORMATS = SEALED_PEER_FORMATS | list_classes(
     *(access_log.AccessDetailsRequest, access_log.AccessDetails, access_log.AccessLogResponse),
     *(SignedConsent, StoredConsent, FetchRequest, ConsentCopy, SharedTags),
     *(GrantUsage, CountedTagsRequest),
+    *(copies.Deposit, copies.DepositResponse, copies.Fetch, copies.FetchResponse),
 )
 """Those that are not sealed are sent with `ledger.codec.encode_for_peer`."""
 

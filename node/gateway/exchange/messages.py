@@ -52,17 +52,16 @@ NAMED_SUBJECTS_MAX = 2 * VALUES_MAX
 """Maximum number of persons whom one request may name. The release header has a proof for each."""
 
 HEADER_COPY_BYTES_MAX = 8 * 1024
-"""Maximum size of the sealed copy in a release header. A larger one needs a call of its own."""
+"""Maximum size of the sealed copy in a release header. A larger one needs a call of its own.
+
+A receipt with so small a copy names few persons, so it fits where their proofs could be.
+"""
 
 _PATH_BYTES_MAX = 32 * 32
 _SUBJECT_BYTES_MAX = PROOF_BYTES + _PATH_BYTES_MAX + 48
 
 RELEASE_HEADER_BYTES_MAX = (
-    8_192
-    + HEADER_COPY_BYTES_MAX
-    + 34 * CHUNKS_MAX
-    + 34 * VALUES_MAX
-    + _SUBJECT_BYTES_MAX * NAMED_SUBJECTS_MAX
+    8_192 + 34 * CHUNKS_MAX + 34 * VALUES_MAX + _SUBJECT_BYTES_MAX * NAMED_SUBJECTS_MAX
 )
 
 Value = DataText | int | bool | None

@@ -196,7 +196,7 @@ def test_stopped_sibling_is_reported_unless_it_served_only_deferred_grants(tmp_p
         log = await fetch(nodes.pair(SECOND))
         assert list_cases(log)[0] == ["missed", "copied"] and log.recent.missing == []
 
-    sibling_cluster.run(tmp_path, scenario)
+    sibling_cluster.run(tmp_path, scenario, Setting("rules", 1))  # without sealed copies
 
 
 @pytest.mark.slow
@@ -217,7 +217,7 @@ def test_portal_drops_what_is_proven_or_contradicts_the_ledger(
             claimed += [real, real, replace(real, time_ms=real.time_ms + 1)]
             claimed += [replace(real, grant_id=bytes(32)), replace(real, access=bytes(34))]
         response = recent_accesses.RecentAccesses(tuple(claimed), is_whole=True)
-        monkeypatch.setattr(recent_accesses.RecentAccessFinder, "find", lambda *_: response)
+        monkeypatch.setattr(recent_accesses.RecentAccessFinder, "find", lambda *_, **__: response)
         assert list_cases(await fetch(pair)) == (["recent"], ["proven"])
 
     run(tmp_path, scenario, settings=EVERY_SECOND)

@@ -15,6 +15,7 @@ from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, add_block, get_index
 
 from contracts.grants import Grant, get_subject_tag_key
+from ledger.genesis import Setting
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.subject_tags import TagKeys
 from node.gateway.exchange.vault.subjects import TagKey
@@ -85,7 +86,7 @@ def test_officer_finds_unindexed_lookups_of_a_sibling_or_is_told_of_the_gap(tmp_
             found = await nodes[name].access_logs.history.find([ADA])
             assert len(found.accesses) == 3 and found.is_exhaustive
 
-    run(tmp_path, scenario)
+    run(tmp_path, scenario, Setting("rules", 1))  # or a sealed copy would close the gap
 
 
 def test_lookup_starts_one_new_epoch_while_the_node_with_the_key_is_down(tmp_path: Path) -> None:

@@ -68,7 +68,9 @@ class PortalConsortium(UpgradeConsortium):
     def replace_provider(self, recovery_key: str) -> None:
         """Follow "Lost machine without a backup" in recovery.md, once its processes have ended."""
         node, members = self[PROVIDER], self[BYSTANDER].client("operator").get("/v1/consortium")
-        [nodes] = (each["nodes"] for each in members["departments"] if each["department"] == PROVIDER)
+        [nodes] = (
+            each["nodes"] for each in members["departments"] if each["department"] == PROVIDER
+        )
         [voter] = (each["node_id"] for each in nodes if each["node_id"] in members["voters"])
         shutil.rmtree(node.folder)
         self._run(

@@ -212,17 +212,18 @@ class CopyDepositor:
             return "failed"
         saved = cursor = self._vault.sealed_copies.get_cursor(node.ledger_id, grant_id)
         # A sibling that has left may not have sent its copies.
-        siblings = sorted(list_serving_nodes(node.view(), self._department))
+        siblings = tuple(sorted(list_serving_nodes(node.view(), self._department)))
         if cursor.siblings != siblings or any(
             node_id not in vaults or vaults[node_id] not in (None, generation)
-            for node_id, generation in cursor.vaults.items()
+            for node_id, generation in cursor.vaults
         ):
-            cursor = DepositCursor((0, 0), {}, siblings)
+            cursor = DepositCursor((0, 0), (), siblings)
         if cursor.position[0] < grant.receipts.count:
             receipts, position = await in_thread(self._read_batch, grant, cursor.position)
             if not await self._offer(holder, list(responding), grant, receipts):
                 return "failed"
-            cursor = DepositCursor(position, cursor.vaults | responding, siblings)
+            relied_on = tuple(sorted({*cursor.vaults, *responding.items()}))
+            cursor = DepositCursor(position, relied_on, siblings)
         if cursor != saved:
             await self._vault.sealed_copies.put_cursor(node.ledger_id, grant_id, cursor)
         return "more" if cursor.position[0] < grant.receipts.count else "done"

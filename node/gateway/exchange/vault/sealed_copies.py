@@ -20,13 +20,13 @@ class DepositCursor(NamedTuple):
 
     Attributes:
         position: The line of the next receipt, and its offset in that line.
-        vaults: By node id, the generations of the holder's vaults that have the copies.
+        vaults: The node id and generation of each of the holder's vaults that have the copies.
         siblings: The ids of the provider's nodes at that time, sorted.
     """
 
     position: tuple[int, int]
-    vaults: dict[bytes, bytes]
-    siblings: list[bytes]
+    vaults: tuple[tuple[bytes, bytes], ...]
+    siblings: tuple[bytes, ...]
 
 
 _KEY = msgpack.Decoder(tuple[bytes, SealedKey])
@@ -96,10 +96,10 @@ class SealedCopyStore:
     def get_cursor(self, ledger_id: bytes, grant_id: bytes) -> DepositCursor:
         """Return a grant's cursor, which is zero if nothing was offered."""
         stored = self._storage.store.get(b"b" + ledger_id + grant_id)
-        return DepositCursor((0, 0), {}, []) if stored is None else _CURSOR.decode(stored)
+        return DepositCursor((0, 0), (), ()) if stored is None else _CURSOR.decode(stored)
 
     def put_cursor(
         self, ledger_id: bytes, grant_id: bytes, cursor: DepositCursor
     ) -> asyncio.Future[None]:
         """Save a grant's cursor."""
-        return self._storage.writer.write({b"b" + ledger_id + grant_id: msgpack.encode(cursor)})
+        return self._storage.writer.write({b"b" + ledger_id + grant_id: encode(cursor)})
