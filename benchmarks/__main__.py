@@ -35,6 +35,7 @@ from benchmarks import (
     records,
     restore,
     scale_out,
+    sealed_copies,
     services,
 )
 from benchmarks.ageing.workload import ROWS, ageing
@@ -53,6 +54,7 @@ WORKLOADS: dict[str, Workload] = {
     "receipts": bulk.receipts,
     "exchanges": exchanges.exchanges,
     "personal-data": personal_data.personal_data,
+    "sealed-copies": sealed_copies.sealed_copies,
     "approvals": exchanges.approvals,
     "reads": reads.reads,
     "etcd": baselines.etcd,

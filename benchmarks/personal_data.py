@@ -19,6 +19,7 @@ from benchmarks.figures import Figures
 from benchmarks.machine import process_cpu_s
 from benchmarks.registers import Register, run_api, run_database
 from benchmarks.settings import Settings
+from ledger.genesis import Setting
 
 PROVIDER, CONSUMER = NAMES[:2]
 CLIENTS = 64
@@ -38,7 +39,7 @@ def personal_data(directory: Path, settings: Settings, *_: object) -> Iterator[F
 
 
 def _measure(directory: Path, settings: Settings, register: Register) -> Figures:
-    with _share(directory, settings, register) as (nodes, traffic):
+    with share(directory, settings, register) as (nodes, traffic):
         lone = asyncio.run(traffic.run_clients(1, settings.seconds))
         nodes.begin()
         pids = dict(zip(nodes.names, nodes.cluster.pids(), strict=True))
@@ -62,21 +63,21 @@ def _measure_remote(directory: Path, settings: Settings, database: Register) -> 
     with closing(DelayedLink(database.source["url"], round_trip_s=ROUND_TRIP_MS / 1000)) as link:
         name = f"{database.name} {ROUND_TRIP_MS} ms away"
         remote = Register(name, database.source | {"url": link.url})
-        with _share(directory, settings, remote) as (_, traffic):
+        with share(directory, settings, remote) as (_, traffic):
             lone = asyncio.run(traffic.run_clients(1, settings.seconds))
     return {f"{name}, 1 client: median latency, ms": lone.percentile_ms(0.5)}
 
 
 @contextmanager
-def _share(
-    directory: Path, settings: Settings, register: Register
+def share(
+    directory: Path, settings: Settings, register: Register, *genesis: Setting
 ) -> Iterator[tuple[BenchCluster, Traffic]]:
     """Run new nodes that share a register under one grant."""
 
     def add_source(cluster: Cluster) -> None:
         cluster.add_source(PROVIDER, register.source)
 
-    with run_cluster(directory, settings, before_start=add_source) as nodes:
+    with run_cluster(directory, settings, before_start=add_source, genesis=genesis) as nodes:
         grants = share_registers(nodes.cluster, [PROVIDER], [CONSUMER], grants=1)
         traffic = Traffic(nodes.cluster, grants)
         asyncio.run(traffic.warm_up())

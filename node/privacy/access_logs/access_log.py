@@ -327,7 +327,8 @@ class AccessLogService:
             load_tag_key=partial(self.load_tag_key, loop=loop),
             is_named=is_named,
         )
-        is_unproven = self._awaits_publication(number)
+        period = get_period(self._node.view(), updater.department, number)
+        is_unproven = bool(period and period.indexed_until_ms) and self._awaits_publication(number)
         try:
             recent = finder.find(number, loop, check_cancelled, with_indexed=is_unproven)
         except Unavailable:

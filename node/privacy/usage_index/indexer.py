@@ -202,8 +202,11 @@ class UsageIndexer:
 
     def is_counting_losses(self) -> bool:
         """Return True if the vault may lack tags, and the node cannot say how many. Blocking."""
-        has_lost = self.recovery.is_active or bool(self._vault.restore_state.list_gaps())
-        return has_lost and self.unindexed.is_starting()
+        if not self.unindexed.is_starting():
+            return False
+        has_receipts = get_provider_periods(self._node.view(), self._author.department).retained
+        is_replaced = self._vault.is_new and bool(has_receipts)
+        return is_replaced or self.recovery.is_active or bool(self._vault.restore_state.list_gaps())
 
     def settled_ms(self) -> int:
         """Return the time up to which receipts are final, or 0 without a certified block.

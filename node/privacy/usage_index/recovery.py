@@ -5,7 +5,6 @@ vault, and indexed as unopened. It is tried again at each poll while its holder 
 otherwise when the recovery key changes, after a restart, and daily.
 """
 
-import asyncio
 import time
 from collections.abc import Sequence
 from itertools import groupby, islice
@@ -46,17 +45,14 @@ class TagRecovery:
     ) -> tuple[dict[bytes, ExchangeTags], set[bytes]]:
         """Return tags by access id, and the ids of the grants whose holder is silent."""
         self.is_active = True
-        calls, grant_ids = [], []
-        for (grant_id, epoch), group in groupby(receipts, lambda each: (each.grant_id, each.epoch)):
-            if (grant := get_grant(self._node.view(), grant_id)) is not None:
-                calls.append(self.fetcher.fetch_tags(grant, epoch, list(group)))
-                grant_ids.append(grant_id)
         found: dict[bytes, ExchangeTags] = {}
         silent = set()
-        for grant_id, fetched in zip(grant_ids, await asyncio.gather(*calls), strict=True):
-            found |= fetched.tags
-            if not fetched.is_settled:
-                silent.add(grant_id)
+        for (grant_id, epoch), group in groupby(receipts, lambda each: (each.grant_id, each.epoch)):
+            if (grant := get_grant(self._node.view(), grant_id)) is not None:
+                fetched = await self.fetcher.fetch_tags(grant, epoch, list(group))
+                found |= fetched.tags
+                if not fetched.is_settled:
+                    silent.add(grant_id)
         return found, silent
 
     def add_lost(self, period: int, receipts: Sequence[PendingReceipt], silent: set[bytes]) -> None:

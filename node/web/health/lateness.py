@@ -48,7 +48,7 @@ INTERVAL_S = 60.0
 """Time between measurements. Each reads one state value per period and a few per grant."""
 
 RECOVERY_INTERVAL_S = 5.0
-"""Time between measurements while a node counts or fetches what it has lost."""
+"""Time between measurements while a restored node counts what it has lost."""
 
 MARGIN_MS = 60_000
 """Allows for the jobs' polling, which matters only if the index interval is very short."""
@@ -131,8 +131,7 @@ class LatenessMonitor:
             return 1.0
         counting = await in_thread(self._list_counting_departments)
         self.latest = await in_thread(self._measure, counting)
-        is_recovering = any(x.name == "openings" and x.state != "ok" for x in self.latest.checks)
-        return RECOVERY_INTERVAL_S if is_recovering else None
+        return RECOVERY_INTERVAL_S if counting else None
 
     def _list_counting_departments(self) -> list[str]:
         return [x.name for x in self.departments if x.indexer.is_counting_losses()]
@@ -200,7 +199,7 @@ class LatenessMonitor:
                 count=count,
                 name=name,
             )
-            if count and indexer.recovery.fetcher.has_wrong_key:
+            if count and indexer.recovery.fetcher.has_wrong_key():
                 text = LocalizedText(
                     "%(count)s of the receipts of %(name)s cannot be opened, because their sealed "
                     "copies need another recovery key",

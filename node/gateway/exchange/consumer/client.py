@@ -391,9 +391,7 @@ class Consumer:
         header = await self._fetcher.fetch(attempt)
         entry.record_release(header, head=kind.get_encoded_head(result))
         writes = [self._store_entry(request, entry, period)]
-        if (
-            copy := header.copy
-        ) is not None and copy.period <= period + 1:  # or it would not expire
+        if (copy := header.copy) is not None and self._is_key_period(request, copy.period, period):
             copies = self._vault.sealed_copies
             writes.append(copies.put_from_header(request.grant_id, attempt.node_id, copy))
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
@@ -429,6 +427,13 @@ class Consumer:
             content=content,
             result=result,
         )
+
+    def _is_key_period(self, request: ExchangeRequest, claimed: int, current: int) -> bool:
+        """Keep a provider from choosing a scope that expires late, or a new one each time."""
+        if abs(claimed - current) <= 1:  # this node may not have the key's record yet
+            return True
+        grant = get_grant(self._node.executed_view(), request.grant_id)
+        return grant is not None and any(each.period == claimed for each in grant.tag_epochs)
 
     def _store_entry(
         self, request: ExchangeRequest, entry: ConsumerEntry, period: int

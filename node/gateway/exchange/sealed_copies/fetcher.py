@@ -48,15 +48,20 @@ class CopyFetcher:
         self._vault = vault
         self.sealer = sealer
         self._misses: TTLCache[tuple[bytes, bytes], bool] = TTLCache(MISSES_MAX, RETRY_S)
-        self._mismatched_fingerprint: bytes | None = None
+        self._mismatched: dict[bytes, bytes] = {}  # by public key: the fingerprint that failed
 
-    @property
     def has_wrong_key(self) -> bool:
-        """Whether a holder has returned a tag key that this node's recovery key does not open."""
-        return self._mismatched_fingerprint == self.sealer.fingerprint
+        """Return True if a missing tag key has a copy that the recovery key does not open."""
+        return any(
+            fingerprint == self.sealer.fingerprint and not self._vault.subjects.get_tag_key(key)
+            for key, fingerprint in self._mismatched.copy().items()
+        )
 
-    async def fetch_key(self, grant: Grant, epoch: int) -> bool | None:
+    async def fetch_key(self, grant: Grant, epoch: int, *, ask_again: bool = False) -> bool | None:
         """Store a tag key that the vault lacks. Raises `Unavailable` if the vault fails.
+
+        Args:
+            ask_again: Even if nobody had the key recently.
 
         Returns:
             Whether the vault now has it, or None if a node of the holder may have it but is silent.
@@ -69,7 +74,8 @@ class CopyFetcher:
             return True
         await in_thread(self.sealer.refresh)
         fingerprint, is_settled, is_mismatched = self.sealer.fingerprint, True, False
-        if self._node.rules < RULES_MIN or (fingerprint, public_key) in self._misses:
+        is_known_miss = not ask_again and (fingerprint, public_key) in self._misses
+        if self._node.rules < RULES_MIN or is_known_miss:
             return False
         for department, node_id, is_holder in self._iter_nodes(grant):
             request = Fetch(grant.grant_id, epoch)
@@ -81,8 +87,8 @@ class CopyFetcher:
                     await self._vault.subjects.put_tag_key(public_key, seed, scope=scope)
                     return True
                 is_mismatched = True
-        if is_mismatched:
-            self._mismatched_fingerprint = fingerprint
+        if is_mismatched and (public_key in self._mismatched or len(self._mismatched) < MISSES_MAX):
+            self._mismatched[public_key] = fingerprint
         if not is_settled:
             return None
         self._misses[fingerprint, public_key] = True
@@ -95,7 +101,7 @@ class CopyFetcher:
         found: dict[bytes, ExchangeTags] = {}
         if self._node.rules < RULES_MIN:
             return FetchedTags(found, is_settled=True)
-        if not (has_key := await self.fetch_key(grant, epoch)):
+        if not (has_key := await self.fetch_key(grant, epoch, ask_again=True)):
             return FetchedTags(found, is_settled=has_key is not None)
         is_settled = True
         for department, node_id, is_holder in self._iter_nodes(grant):

@@ -141,6 +141,9 @@ class Vault:
     A method that returns a future uses group commit. The future is done once the write is on
     disk, or raises `Unavailable` if nothing was stored. A destroyed scope reads as empty, and
     writes to it are discarded. Any other scope without its key raises `StoreCorrupt`.
+
+    Attributes:
+        is_new: Whether this process has created it.
     """
 
     def __init__(
@@ -167,7 +170,8 @@ class Vault:
             is_large=True,
         )
         storage = VaultStorage(store, identity.derive("vault"), corruption_remedy=CORRUPTION_REMEDY)
-        if store.get(b"v") is None:
+        self.is_new = store.get(b"v") is None
+        if self.is_new:
             store.write({b"v": storage.cipher.encrypt(b"v", b"")})
         self._storage = storage
         # What links receipts to persons, and expires with its scope.
