@@ -31,7 +31,14 @@ DEFAULT_SCOPE = "openid profile"
 SCOPE_PATTERN = r"[!#-\[\]-~]+(?: [!#-\[\]-~]+)*"
 """Scopes that are separated by single spaces (RFC 6749 §3.3)."""
 
+ACR_VALUES_MAX = 8
+"""Maximum number of levels of assurance that are accepted from one issuer."""
+
+ACR_PATTERN = "[!-~]{1,100}"
+"""A level of assurance. It has no spaces, because they separate the levels in a request."""
+
 Claim = Annotated[str, Meta(max_length=100)]
+AcrValue = Annotated[str, Meta(pattern=rf"\A{ACR_PATTERN}\Z")]
 
 
 class Issuer(Format, frozen=True):
@@ -51,7 +58,15 @@ class Issuer(Format, frozen=True):
         scope: The scopes that the portal requests, separated by spaces. One of them is `openid`.
         spelling: How the claims write a resident number, with a `#` for each of its characters, as
             in `EE###########`. Empty if they use the official spelling.
+        acr_values: The accepted values of the `acr` claim (levels of assurance), which the portal
+            requests in this order. Empty if nodes do not check the claim.
+        provider_enforces_level: States that the issuer itself allows only sign-ins that are strong
+            enough for this client. It excludes `acr_values`.
+        iat_is_auth_time: States that the issuer has neither sessions nor refresh tokens, so that
+            `iat` is the time of the sign-in if a token has no `auth_time`.
     """
+
+    later = (2, 2, 2)
 
     url: Annotated[str, Meta(min_length=9, max_length=200, pattern=r"\Ahttps://[!-~]+\Z")]
     person_claim: Annotated[str, Meta(min_length=1, max_length=100)]
@@ -60,10 +75,19 @@ class Issuer(Format, frozen=True):
     client_id: Annotated[str, Meta(min_length=1, max_length=200)]
     scope: Annotated[str, Meta(max_length=500, pattern=rf"\A{SCOPE_PATTERN}\Z")] = DEFAULT_SCOPE
     spelling: Annotated[str, Meta(max_length=100)] = ""
+    acr_values: Annotated[tuple[AcrValue, ...], Meta(max_length=ACR_VALUES_MAX)] = ()
+    provider_enforces_level: bool = False
+    iat_is_auth_time: bool = False
+
+    @property
+    def states_level(self) -> bool:
+        """Whether it says who checks how strongly a person has signed in."""
+        return bool(self.acr_values) or self.provider_enforces_level
 
     def keeps_identities_of(self, previous: Issuer) -> bool:
         """Return True if a token's claims name the same people as before this update."""
-        return replace(self, client_id=previous.client_id, scope=previous.scope) == previous
+        names = ("client_id", "scope", "acr_values", "provider_enforces_level", "iat_is_auth_time")
+        return replace(self, **{name: getattr(previous, name) for name in names}) == previous
 
 
 class RegisteredIssuer(Format, frozen=True):
@@ -131,6 +155,8 @@ def add_issuer(context: Context, department: str, issuer: Issuer) -> Refusal | N
         return Refusal("invalid-issuer", detail)
     if "openid" not in issuer.scope.split():
         return Refusal("invalid-issuer", "the scope must include openid")
+    if issuer.acr_values and issuer.provider_enforces_level:
+        return Refusal("invalid-issuer", "give acr_values or provider_enforces_level, not both")
     if get_resident_number(context.state) is None:
         return Refusal("no-resident-number", "an issuer identifies people by it")
     if get_member(context.state, department) is None:
@@ -196,4 +222,7 @@ def issuer_from_json(values: Mapping[str, Any]) -> Issuer:
         values["client_id"],
         values.get("scope", DEFAULT_SCOPE),
         values.get("spelling", ""),
+        tuple(values.get("acr_values", ())),
+        values.get("provider_enforces_level", False),
+        values.get("iat_is_auth_time", False),
     )

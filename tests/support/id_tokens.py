@@ -28,7 +28,7 @@ def public_keys(*keys: Any) -> tuple[Any, ...]:
 
 
 def issuer_json(**changes: Any) -> dict[str, Any]:
-    """Return the issuer in the JSON format of a proposal."""
+    """Return the issuer in the JSON format of a proposal. Rules 1 need `acr_values=[]`."""
     return {
         "url": URL,
         "person_claim": "number",
@@ -37,16 +37,19 @@ def issuer_json(**changes: Any) -> dict[str, Any]:
         "client_id": CLIENT_ID,
         "scope": "openid profile",
         "spelling": "",
+        "acr_values": ["substantial", "high"],
+        "provider_enforces_level": False,
+        "iat_is_auth_time": False,
     } | changes
 
 
 def issuer(**changes: Any) -> Issuer:
-    """Return the issuer as the ledger stores it."""
-    return issuer_from_json(issuer_json(**changes))
+    """Return the issuer as the ledger stores it. By default, it is valid under rules 1."""
+    return issuer_from_json(issuer_json(acr_values=[]) | changes)
 
 
 def claims(number: Any, **changes: Any) -> dict[str, Any]:
-    """Return the claims of a person who has just signed in."""
+    """Return the claims of a person who has just signed in. None omits a claim."""
     now = int(time.time())
     identity = {
         "iss": URL,
@@ -54,8 +57,11 @@ def claims(number: Any, **changes: Any) -> dict[str, Any]:
         "aud": CLIENT_ID,
         "number": number,
         "name": "Ada Example",
+        "nonce": "n-0",
+        "acr": "high",
     }
-    return identity | {"iat": now, "exp": now + 300, "auth_time": now} | changes
+    values = identity | {"iat": now, "exp": now + 300, "auth_time": now} | changes
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def token(

@@ -1,12 +1,24 @@
 """Votes on the portal and its issuers, and which of them end consents."""
 
+import json
+from typing import Any
+
 import pytest
 from msgspec.structs import asdict, replace
 from support import id_tokens
 from support.factories import sign_in_issuer
 
 from contracts.consents import ConsentSet, find_consent_refusal
-from contracts.issuers import ISSUERS_MAX, get_issuers, get_portal, issuer_from_json
+from contracts.issuers import (
+    ACR_VALUES_MAX,
+    ISSUERS_MAX,
+    Issuer,
+    Portal,
+    RegisteredIssuer,
+    get_issuers,
+    get_portal,
+    issuer_from_json,
+)
 from contracts.membership import (
     Action,
     AddIssuer,
@@ -15,6 +27,8 @@ from contracts.membership import (
     SuspendDepartment,
     list_deregistered_issuers,
 )
+from contracts.state import PORTAL as PORTAL_KEY
+from ledger.codec import encode, required_rules_version
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER
 from unit.contracts.refused_by_consents import CONSENT_ID, PORTAL, add_consent_grant, give_record
@@ -118,7 +132,29 @@ def test_issuer_count_is_limited() -> None:
 
 
 def test_json_form_round_trips() -> None:
-    assert asdict(issuer_from_json(id_tokens.issuer_json())) == id_tokens.issuer_json()
+    values = id_tokens.issuer_json(provider_enforces_level=True, iat_is_auth_time=True)
+    assert json.loads(json.dumps(asdict(issuer_from_json(values)))) == values
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"acr_values": ("high",)}, {"provider_enforces_level": True}, {"iat_is_auth_time": True}],
+)
+def test_sign_in_requirements_need_rules_2_and_keep_consents(change: dict[str, Any]) -> None:
+    changed = replace(ISSUER, **change)
+    assert (required_rules_version(ISSUER), required_rules_version(changed)) == (1, 2)
+    assert changed.keeps_identities_of(ISSUER)
+
+
+def test_largest_issuers_fit_the_state() -> None:
+    wide = "\U00020000"
+    claim, levels = wide * 100, ("a" * 100,) * ACR_VALUES_MAX
+    issuer = Issuer(
+        "https://" + "a" * 192, claim, claim, claim, wide * 200, "a" * 500, claim, levels
+    )
+    registered = RegisteredIssuer(replace(issuer, iat_is_auth_time=True), 2**32)
+    portal = Portal(PORTAL, (registered,) * ISSUERS_MAX, 2**32)
+    assert get_portal({PORTAL_KEY: encode(portal)}) == portal
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.issuers import DEFAULT_SCOPE, SCOPE_PATTERN
+from contracts.issuers import ACR_PATTERN, ACR_VALUES_MAX, DEFAULT_SCOPE, SCOPE_PATTERN
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, PATTERNS_MAX
 from node.web.handlers.schemas.sharing import (
     Hex32,
@@ -163,6 +163,12 @@ class IssuerJson(RequestModel):
         client_id: The portal's OpenID Connect client ID at the issuer.
         scope: The scopes that the portal requests, separated by spaces. It must include `openid`.
         spelling: How the claims write the number, such as `EE###########`, if not officially.
+        acr_values: The accepted values of the `acr` claim (levels of assurance), weakest first.
+            Under rules 2, a proposal has these or `provider_enforces_level`.
+        provider_enforces_level: The issuer itself allows only sign-ins that are strong enough, so
+            nodes do not check `acr`. Needs rules 2.
+        iat_is_auth_time: The issuer has neither sessions nor refresh tokens, so `iat` is the time
+            of the sign-in if a token has no `auth_time`. Needs rules 2.
     """
 
     url: str = Field(max_length=200, pattern="^https://[!-~]+$", examples=["https://id.example"])
@@ -172,6 +178,11 @@ class IssuerJson(RequestModel):
     client_id: str = Field(min_length=1, max_length=200)
     scope: str = Field(default=DEFAULT_SCOPE, max_length=500, pattern=f"^{SCOPE_PATTERN}$")
     spelling: str = Field(default="", max_length=100)
+    acr_values: list[Annotated[str, Field(pattern=f"^{ACR_PATTERN}$")]] = Field(
+        default=[], max_length=ACR_VALUES_MAX
+    )
+    provider_enforces_level: bool = False
+    iat_is_auth_time: bool = False
 
 
 class AddIssuerJson(RequestModel):

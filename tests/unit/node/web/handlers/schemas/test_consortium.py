@@ -99,7 +99,9 @@ CASES: list[tuple[dict[str, Any], Action]] = [
     ({"action": "upgrade-rules", "number": 2, "cancel": True}, membership.UpgradeRules(2, True)),
     (
         {"action": "add-issuer", "portal": id_tokens.PORTAL, "issuer": id_tokens.issuer_json()},
-        membership.AddIssuer(id_tokens.PORTAL, id_tokens.issuer()),
+        membership.AddIssuer(
+            id_tokens.PORTAL, id_tokens.issuer(acr_values=["substantial", "high"])
+        ),
     ),
     (
         {"action": "remove-co-approver", "publisher": "a", "dataset": "b", "department": "c"},
