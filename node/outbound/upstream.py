@@ -20,13 +20,13 @@ from typing import Any, Literal
 from urllib.parse import quote_plus, unquote_plus, urlencode
 
 import httpx2
-from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.rfc6749 import OAuth2Token
 
 from common.connection_faults import ConnectionFault, diagnose
 from node.config import OutgoingSection
 from node.errors import RETRY_AFTER_S_MAX, ConfigInvalid
 from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
+from node.outbound.client_authentication import authenticate_client
 from node.outbound.deadline_client import CONNECTION_ERRORS, SEND_ONCE, DeadlineClient
 from node.outbound.failures import FailureCause, UpstreamUnavailable
 from node.outbound.http import Outgoing
@@ -44,6 +44,7 @@ SECRET_TTL_S = 1.0
 TOKEN_LEEWAY_S = 10
 """An access token is renewed this long before it expires."""
 
+_OAuthMethod = Literal["client_secret_basic", "client_secret_post", "private_key_jwt"]
 
 _ASSERTION_SETTINGS = (
     "oauth_private_key_file",
@@ -79,9 +80,7 @@ class UpstreamSettings:
     oauth_scope: str | None = None
     oauth_resource: str | tuple[str, ...] | None = None
     oauth_audience: str | None = None
-    oauth_auth_method: (
-        Literal["client_secret_basic", "client_secret_post", "private_key_jwt"] | None
-    ) = None
+    oauth_auth_method: _OAuthMethod | None = None
     certificate_file: str | None = None
     key_file: str | None = None
     ca_file: str | None = None
@@ -89,9 +88,11 @@ class UpstreamSettings:
     proxy_user: str | None = None
     proxy_password_file: str | None = None
 
-    def get_oauth_method(self) -> str:
+    def get_oauth_method(self) -> _OAuthMethod:
         """Return `oauth_auth_method`, or the default for the kind of credential."""
-        default = "private_key_jwt" if self.oauth_private_key_file else "client_secret_basic"
+        default: _OAuthMethod = (
+            "private_key_jwt" if self.oauth_private_key_file else "client_secret_basic"
+        )
         return self.oauth_auth_method or default
 
     def check_credentials(self) -> None:
@@ -363,16 +364,13 @@ class _AccessTokenCache:
                 key_id=settings.oauth_key_id,
                 algorithm=settings.oauth_signing_algorithm,
             )
-            login = ClientAuth(client_id, None, "none")  # adds only the client ID
-        else:
-            login = ClientAuth(client_id, secret, method)
-        url, headers, form = login.prepare(
-            "POST",
-            str(self._url),
-            {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"},
+        headers, form = authenticate_client(
             urlencode({name: value for name, value in parameters.items() if value}, doseq=True),
+            client_id=client_id,
+            secret=secret,
+            method="none" if method == "private_key_jwt" else method,
         )
-        return httpx2.Request("POST", url, headers=headers, content=form)
+        return httpx2.Request("POST", self._url, headers=headers, content=form)
 
     def _fetch(self) -> OAuth2Token:
         try:
