@@ -1,6 +1,7 @@
 """`concordat consortium` commands for governance: proposals, votes, status and record keys."""
 
 import json
+import re
 from contextlib import suppress
 from datetime import tzinfo
 from pathlib import Path
@@ -35,7 +36,7 @@ from common.number_declaration import (
 )
 from common.terms.proposals import describe_retained_evidence, list_action_rows
 from common.text_files import read_text_file
-from contracts.issuers import Issuer, issuer_from_json
+from contracts.issuers import ACR_PATTERN, ACR_VALUES_MAX, Issuer, issuer_from_json
 from contracts.membership import (
     Action,
     AddIssuer,
@@ -383,7 +384,9 @@ def add_issuer(writer: Writer, file: Path, reason: str) -> None:
 
     FILE is its description in JSON. Data subjects sign in there to see who accessed their data.
     FILE contains `url`, `person_claim`, `portal` (the portal's department) and its `client_id`.
-    It may add `scope` and `spelling`. The node checks that it can fetch the provider's keys.
+    Under rules 2, it also has `acr_values`, the list of accepted sign-in levels, or else
+    `provider_enforces_level`. It may add `scope`, `spelling` and `iat_is_auth_time`. The node
+    checks the provider's keys and discovery document.
 
     Changing the portal, a claim or the spelling permanently ends the consents given through this
     provider. Use --dry-run to see whether an update would.
@@ -411,9 +414,26 @@ def _find_issuer_file_error(content: Any) -> str | None:
     for name, value in content.items():
         if name not in names:
             return f"`{name}` is not one of {', '.join(names)}"
-        if not isinstance(value, str):
+        if name == "acr_values":
+            if not _is_list_of_levels(value):
+                return (
+                    f"`acr_values` must be a list of at most {ACR_VALUES_MAX} strings without "
+                    'spaces, such as ["substantial", "high"]'
+                )
+        elif name in ("provider_enforces_level", "iat_is_auth_time"):
+            if not isinstance(value, bool):
+                return f"`{name}` must be true or false"
+        elif not isinstance(value, str):
             return f"`{name}` must be a string"
     return None
+
+
+def _is_list_of_levels(value: Any) -> bool:
+    return (
+        isinstance(value, list)
+        and len(value) <= ACR_VALUES_MAX
+        and all(isinstance(each, str) and re.fullmatch(ACR_PATTERN, each) for each in value)
+    )
 
 
 @propose.command("remove-co-approver")
@@ -477,14 +497,20 @@ def vote(writer: Writer, proposal: str, ballot: str) -> None:
     fingerprint that `consortium status PROPOSAL` shows.
     """
     proposal_id = _resolve_proposal_id(writer.client, proposal)
+    path, body = f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"}
     with suppress(CommandError):  # the ballot reports an unknown proposal or an outage
         details = writer.client.get(f"/v1/proposals/{proposal_id}", consistent=True)
         if writer.output.is_table:
             _print_proposal(writer.client, details)
         _warn_voter(details)
+        if details["action"]["action"] == "add-issuer" and not writer.dry_run:
+            for warning in writer.client.write("POST", path, body, dry_run=True).get(
+                "warnings", ()
+            ):
+                error_console.print(f"warning: {warning}", markup=False)
     if writer.output.is_table and not writer.dry_run:
         confirm_on_terminal(f"Vote {ballot}?")
-    result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
+    result = writer.post(path, body)
     if result is not None:
         _print_proposal_status(writer.client, proposal_id)
 
@@ -681,7 +707,8 @@ def _summarize_action(action: dict[str, Any]) -> str:
         elif name == "translations":
             arguments += [f"{tag}={title}" for tag, title in value.items()]
         elif name == "issuer":
-            arguments += [f"{key}={setting}" for key, setting in value.items() if setting]
+            settings = value | {"acr_values": ",".join(value.get("acr_values", ()))}
+            arguments += [f"{key}={setting}" for key, setting in settings.items() if setting]
         elif isinstance(value, bool):
             arguments += [name] if value else []
         elif isinstance(value, list):

@@ -29,6 +29,9 @@ from city.auth import SECRET
 CLIENT_ID = "my-data"
 """The client ID of the "My data" page."""
 
+LEVEL = "demo"
+"""The level of assurance (`acr`) of every sign-in. A real city would accept only strong ones."""
+
 CODE_LIFETIME_S = 120
 """Lifetime of an authorization code."""
 
@@ -59,6 +62,8 @@ def get_configuration() -> dict[str, Any]:
         "token_endpoint": f"{ISSUER}/token",
         "end_session_endpoint": f"{APP}/identity/sign-out",
         "jwks_uri": f"{ISSUER}/keys",
+        "acr_values_supported": [LEVEL],
+        "claims_supported": ["sub", "acr", "auth_time"],
     }
 
 
@@ -90,6 +95,7 @@ def issue_token(
         "aud": CLIENT_ID,
         "sub": code_claims["sub"],
         "nonce": code_claims["nonce"],
+        "acr": LEVEL,
     }
     times = {"iat": now_s, "auth_time": now_s, "exp": now_s + 600}
     id_token = jwt.encode({"alg": "ES256", "kid": "city"}, claims | times, _load_signing_key())

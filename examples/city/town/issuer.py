@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from joserfc.jwk import ECKey
 
-from city.identity import CLIENT_ID
+from city.identity import CLIENT_ID, LEVEL
 
 
 def generate_key() -> ECKey:
@@ -20,7 +20,7 @@ def generate_key() -> ECKey:
 
 def build_add_issuer_action(url: str, portal: str) -> dict[str, Any]:
     """Build the governance action that registers the issuer for the department `portal`."""
-    issuer = {"url": url, "person_claim": "sub", "client_id": CLIENT_ID}
+    issuer = {"url": url, "person_claim": "sub", "client_id": CLIENT_ID, "acr_values": [LEVEL]}
     return {"action": "add-issuer", "portal": portal, "issuer": issuer}
 
 

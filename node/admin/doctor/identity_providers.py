@@ -6,6 +6,7 @@ import secrets
 from typing import NamedTuple
 from urllib.parse import urlencode
 
+from contracts.consortium import get_setting
 from contracts.issuers import Issuer
 from contracts.state import View
 from node.admin.offline_state import read_stored_state
@@ -42,16 +43,21 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
     A client secret is sent only to the issuer that the configuration names for it.
     """
 
-    def read(view: View) -> tuple[list[str], tuple[Issuer, ...]]:
-        return list_issuer_urls(config, view), list_portal_issuers(config, view)
+    def read(view: View) -> tuple[list[str], tuple[Issuer, ...], int]:
+        rules = get_setting(view, "rules")
+        return list_issuer_urls(config, view), list_portal_issuers(config, view), rules
 
     stored = None
     with contextlib.suppress(NodeError):
         stored = read_stored_state(config, read)
-    urls, portal_issuers = stored or (list_issuer_urls(config, None), ())
+    urls, portal_issuers, rules = stored or (list_issuer_urls(config, None), (), 1)
+    # Under rules 1, no issuer can state a level.
+    unchecked = [
+        _warn_of_level(each) for each in portal_issuers if rules >= 2 and not each.states_level
+    ]
     console = config.console
     if not (console.enabled and console.public_url):
-        return asyncio.run(_check(config, urls, []))
+        return [*asyncio.run(_check(config, urls, [])), *unchecked]
     clients = []
     checks = check_portal_issuer(config, portal_issuers)
     if not checks:
@@ -62,7 +68,16 @@ def check_identity_providers(config: Config) -> list[HealthCheck]:
     if console.issuer:
         setting = "console.client_secret_file"
         clients.append(_Client(console.issuer, console.client_id, setting, "/console"))
-    return [*asyncio.run(_check(config, urls, clients)), *checks]
+    return [*asyncio.run(_check(config, urls, clients)), *checks, *unchecked]
+
+
+def _warn_of_level(issuer: Issuer) -> HealthCheck:
+    text = f"no node checks how strongly a person has signed in at {issuer.url}"
+    remedy = (
+        "Add `acr_values` or `provider_enforces_level` to its description, and propose it again "
+        "with `concordat consortium propose add-issuer`. Consents stay in force."
+    )
+    return HealthCheck("sign-in", "warning", text, remedy)
 
 
 async def _check(config: Config, urls: list[str], clients: list[_Client]) -> list[HealthCheck]:

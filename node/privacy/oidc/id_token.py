@@ -7,7 +7,11 @@ Every department that receives a request about a person's data verifies the acco
 
 - Issuer: governance has approved it, and one of the keys that it publishes signed the token.
 - Audience: the requesting department is the portal, and the token was issued for its client id.
-- Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own.
+- Type: it shows that it is an ID token, and not an access token, which other parties may hold.
+- Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own. Under
+  rules 2, that replaces `exp`, which many issuers set just long enough to complete a sign-in.
+- Strength: its `acr` is one of the issuer's `acr_values`, if there are any. The portal's request
+  for them proves nothing, because it passes through the browser.
 - Subject: the token identifies the person, or someone whom that person currently represents, by a
   resident number. Any other value could be the identifier of somebody else in a local register.
 
@@ -23,18 +27,22 @@ from joserfc import jws
 from joserfc.errors import JoseError
 
 from common.identifiers import NumberFormat
-from contracts.consortium import find_inactive_department_refusal, may_act_for
+from contracts.consortium import find_inactive_department_refusal, get_setting, may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.governance import get_proposal
 from contracts.grants import GrantEvent
-from contracts.issuers import RegisteredIssuer, get_portal
+from contracts.issuers import Issuer, RegisteredIssuer, get_portal
+from contracts.membership import AddIssuer
 from contracts.periods import CLOCK_JUMP_MS_MAX
 from contracts.resident_number import get_patterns
-from contracts.state import View
+from contracts.state import PROPOSALS_LIST, View
 from ledger.types import NodeId
 from node.gateway.exchange.errors import SignInRefused
 from node.privacy.oidc.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
 from node.replication.runtime.ledger_time import is_postdated
 from node.replication.runtime.node import Node
+from node.replication.storage.ledger_view import LedgerView
+from node.system.threads import in_thread
 
 SIGN_IN_AGE_MS_MAX = 600_000
 """Maximum time since the person signed in."""
@@ -48,6 +56,9 @@ IDENTIFIERS_MAX = 8
 IDENTIFIER_LENGTH_MAX = 200
 """Maximum length of each identifier, in characters."""
 
+TOO_WEAK = "sign-in-too-weak"
+"""The error code for a sign-in whose level of assurance is not accepted."""
+
 
 class IssuerKeysUnavailable(SignInRefused):
     """A token may be valid, but its issuer's keys cannot be fetched at the moment."""
@@ -59,8 +70,8 @@ class IssuerKeysUnavailable(SignInRefused):
 class _UnusableClaim(SignInRefused):
     """A token lacks a claim, or has it in another form. The message never has the claim's value."""
 
-    def __init__(self, path: str, problem: str) -> None:
-        super().__init__("sign-in-refused", f"the claim {path} {problem}")
+    def __init__(self, path: str, problem: str, code: str = "sign-in-refused") -> None:
+        super().__init__(code, f"the claim {path} {problem}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +104,13 @@ class VerifiedSubject:
 
 
 async def validate_id_token(
-    token: str, keys: IssuerKeys, *, issuer: str, client_id: str, now_ms: int
+    token: str,
+    keys: IssuerKeys,
+    *,
+    issuer: str,
+    client_id: str,
+    now_ms: int,
+    may_be_expired: bool = False,
 ) -> dict[str, Any]:
     """Validate an ID token (OpenID Connect Core §3.1.3.7), and return its claims.
 
@@ -113,16 +130,14 @@ async def validate_id_token(
             if keys.get_status(issuer).error:
                 raise IssuerKeysUnavailable(issuer)
             raise _refusal("the token is not signed by a current key of its issuer")
-    if not _is_id_token(header, claims):
+    if _is_marked_as_other_type(header, claims):
         raise _refusal("the token is of another type than an ID token")
-    audience = claims.get("aud")
-    audiences = audience if isinstance(audience, list) else [audience]
-    authorized_party = claims.get("azp", audiences[0] if len(audiences) == 1 else None)
-    if client_id not in audiences or authorized_party != client_id:
+    if not _is_for_client(claims, client_id):
         raise _refusal("the token is for another client")
     starts = ("iat", "nbf") if "nbf" in claims else ("iat",)
     start_ms = max(_get_timestamp_ms(claims, name) for name in starts)
-    if not start_ms - LEEWAY_MS <= now_ms < _get_timestamp_ms(claims, "exp") + LEEWAY_MS:
+    is_expired = now_ms >= _get_timestamp_ms(claims, "exp") + LEEWAY_MS
+    if now_ms < start_ms - LEEWAY_MS or (is_expired and not may_be_expired):
         raise SignInRefused("sign-in-expired", "the token is not valid now")
     return claims
 
@@ -143,6 +158,40 @@ async def verify_id_token(
     Raises:
         SignInRefused: The token is invalid or expired, or the representation has expired.
     """
+    registered = _get_registered_issuer(view, token, portal)
+    try:
+        subject, claims = await _verify(view, token, keys, registered, now_ms=now_ms)
+        if (error := _find_unmarked_type_error(claims)) is not None:
+            raise error
+    except _UnusableClaim as error:
+        keys.record_sign_in(registered.issuer.url, claim_error=error.detail)
+        raise
+    keys.record_sign_in(registered.issuer.url)
+    return subject
+
+
+def find_token_response_error(issuer: Issuer, access_token: str, refresh_token: str) -> str | None:
+    """Return why the tokens that came with a resident's ID token make its issuer unsafe, or None.
+
+    Only the portal sees them, and a discovery document does not reveal either fault.
+    """
+    if refresh_token and issuer.iat_is_auth_time:
+        return "it issues refresh tokens, although it is registered with iat_is_auth_time"
+    try:
+        header, claims = _parse_unverified(access_token)
+    except SignInRefused:
+        return None
+    if (
+        _is_for_client(claims, issuer.client_id)
+        and not _is_marked_as_other_type(header, claims)
+        and _find_unmarked_type_error(claims) is None
+        and get_claim(claims, issuer.person_claim) is not None
+    ):
+        return "its access tokens cannot be told from ID tokens; give them another audience"
+    return None
+
+
+def _get_registered_issuer(view: View, token: str, portal: str) -> RegisteredIssuer:
     if len(token) > ID_TOKEN_LENGTH_MAX:
         raise _refusal("not an ID token")
     approved = get_portal(view)
@@ -151,18 +200,39 @@ async def verify_id_token(
         raise _refusal("the token's issuer is not approved")
     if portal != approved.department:
         raise _refusal(f"the portal is {approved.department}, not {portal}")
+    return registered
+
+
+async def _verify(
+    view: View, token: str, keys: IssuerKeys, registered: RegisteredIssuer, *, now_ms: int
+) -> tuple[VerifiedSubject, dict[str, Any]]:
     issuer = registered.issuer
     number_format = NumberFormat(get_patterns(view), issuer.spelling)
+    outlasts_token = get_setting(view, "rules") >= 2  # nodes of rules 1 refuse an expired token
     claims = await validate_id_token(
-        token, keys, issuer=issuer.url, client_id=issuer.client_id, now_ms=now_ms
+        token,
+        keys,
+        issuer=issuer.url,
+        client_id=issuer.client_id,
+        now_ms=now_ms,
+        may_be_expired=outlasts_token,
     )
-    try:
-        subject = _read_subject(claims, registered, number_format, now_ms=now_ms)
-    except _UnusableClaim as error:
-        keys.record_sign_in(issuer.url, claim_error=error.detail)
-        raise
-    keys.record_sign_in(issuer.url)
-    return subject
+    _check_level(claims, issuer)  # first, because a weak method may not release the number
+    subject = _read_subject(claims, registered, number_format, now_ms=now_ms)
+    if not outlasts_token:
+        token_end_ms = _get_timestamp_ms(claims, "exp")
+        if token_end_ms <= now_ms:  # the issuer's clock may be behind
+            token_end_ms += LEEWAY_MS
+        subject = replace(subject, expires_ms=min(subject.expires_ms, token_end_ms))
+    return subject, claims
+
+
+def _check_level(claims: Mapping[str, Any], issuer: Issuer) -> None:
+    if not issuer.acr_values or claims.get("acr") in issuer.acr_values:
+        return
+    if "acr" not in claims:  # unlike a weak method, this is for the operator to correct
+        raise _UnusableClaim("acr", "is missing", TOO_WEAK)
+    raise SignInRefused(TOO_WEAK, f"the claim acr is not one of {', '.join(issuer.acr_values)}")
 
 
 def _read_subject(
@@ -173,7 +243,8 @@ def _read_subject(
     now_ms: int,
 ) -> VerifiedSubject:
     issuer = registered.issuer
-    expires_ms = _get_timestamp_ms(claims, "auth_time") + SIGN_IN_AGE_MS_MAX
+    time_claim = "iat" if issuer.iat_is_auth_time and "auth_time" not in claims else "auth_time"
+    expires_ms = _get_timestamp_ms(claims, time_claim) + SIGN_IN_AGE_MS_MAX
     if not -LEEWAY_MS <= expires_ms - now_ms <= SIGN_IN_AGE_MS_MAX + LEEWAY_MS:
         minutes = SIGN_IN_AGE_MS_MAX // 60_000
         raise SignInRefused(
@@ -211,6 +282,10 @@ async def verify_recorded_id_token(
     ledger time was ahead, the block may have been created up to `CLOCK_JUMP_MS_MAX` earlier, and
     a token that was valid at any time in that range is accepted.
 
+    A later vote on the issuer, such as for a stronger sign-in, does not invalidate the record. The
+    levels of its own time still apply, or a portal could record a weak sign-in and have it fetched.
+    The caller compares the nonce with the record, which also settles the token's type.
+
     Args:
         event: The record's block and author.
 
@@ -221,7 +296,34 @@ async def verify_recorded_id_token(
     if is_postdated(node, height=event.height, time_ms=time_ms):
         issued_ms = _get_timestamp_ms(_parse_unverified(token)[1], "iat")
         time_ms = min(time_ms, max(issued_ms, time_ms - CLOCK_JUMP_MS_MAX))
-    return await verify_id_token(node.view(), token, keys, portal=event.department, now_ms=time_ms)
+    view = node.view()
+    registered = _get_registered_issuer(view, token, event.department)
+    try:
+        subject, _ = await _verify(view, token, keys, registered, now_ms=time_ms)
+    except SignInRefused as error:
+        if isinstance(error, IssuerKeysUnavailable):
+            raise
+        earlier = await in_thread(_find_issuer_before, view, registered.issuer.url, event.height)
+        if earlier is None or not earlier.keeps_identities_of(registered.issuer):
+            raise
+        as_recorded = RegisteredIssuer(earlier, registered.registration)
+        subject, _ = await _verify(view, token, keys, as_recorded, now_ms=time_ms)
+    return subject
+
+
+def _find_issuer_before(view: LedgerView, url: str, height: int) -> Issuer | None:
+    """Return an issuer as the last vote before a block described it. Reads all proposals."""
+    issuer, decided_height = None, -1
+    for proposal_id in view.list_items(PROPOSALS_LIST):
+        proposal = get_proposal(view, proposal_id)
+        assert proposal is not None, "a proposal is never removed"
+        if (
+            isinstance(proposal.action, AddIssuer)
+            and (proposal.action.issuer.url, proposal.status) == (url, "decided")
+            and decided_height <= proposal.decided_height < height
+        ):
+            issuer, decided_height = proposal.action.issuer, proposal.decided_height
+    return issuer
 
 
 def find_signing_key(token: str, keys: IssuerKeys) -> PublicKey:
@@ -266,13 +368,34 @@ def _is_signed_by(token: str, header: Mapping[str, Any], key: PublicKey) -> bool
     return True
 
 
-def _is_id_token(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bool:
-    """Tell ID tokens from the other tokens that an issuer signs with the same key (RFC 8725 §3.11).
+def _is_for_client(claims: Mapping[str, Any], client_id: str) -> bool:
+    audience = claims.get("aud")
+    audiences = audience if isinstance(audience, list) else [audience]
+    authorized_party = claims.get("azp", audiences[0] if len(audiences) == 1 else None)
+    return client_id in audiences and authorized_party == client_id
+
+
+def _find_unmarked_type_error(claims: Mapping[str, Any]) -> _UnusableClaim | None:
+    """Require evidence that a token is an ID token, because an access token need not be marked.
+
+    The evidence is the `nonce` of a sign-in. Some issuers copy that to access tokens, which have
+    scopes. Others put scopes into ID tokens, and only those can have the access token's hash.
+    """
+    if not isinstance(claims.get("nonce"), str):
+        return _UnusableClaim("nonce", "is missing, so this may be an access token")
+    for name in ("scope", "scp"):
+        if name in claims and "at_hash" not in claims:
+            return _UnusableClaim(name, "is there without at_hash, so this may be an access token")
+    return None
+
+
+def _is_marked_as_other_type(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bool:
+    """Recognize the other tokens that an issuer signs with the same key (RFC 8725 §3.11).
 
     Access tokens (RFC 9068) and logout tokens have their own `typ` header. Keycloak names the type
     in a `typ` claim and Amazon Cognito in `token_use`, and untyped logout tokens have `events`.
     """
-    return (
+    return not (
         str(header.get("typ", "JWT")).lower().removeprefix("application/") == "jwt"
         and claims.get("typ", "ID") == "ID"
         and claims.get("token_use", "id") == "id"

@@ -6,10 +6,10 @@ from typing import Any
 
 import httpx2
 import msgspec
-from authlib.oauth2.auth import ClientAuth
 
 from common.connection_faults import diagnose
 from node.errors import Unavailable
+from node.outbound.client_authentication import AuthMethod, authenticate_client
 from node.outbound.http import Outgoing
 
 REQUEST_TIMEOUT_S = 10.0
@@ -59,6 +59,12 @@ async def discover(outgoing: Outgoing, issuer: str) -> dict[str, Any]:
     return metadata
 
 
+def get_advertised(metadata: Mapping[str, Any], name: str) -> list[Any]:
+    """Return a provider's list `<name>_supported`, which is empty if it has none."""
+    values = metadata.get(f"{name}_supported")
+    return values if isinstance(values, list) else []
+
+
 async def request_token(
     outgoing: Outgoing, metadata: Mapping[str, Any], client_id: str, secret: str, *, form: str
 ) -> dict[str, Any]:
@@ -68,15 +74,14 @@ async def request_token(
         metadata: The result of `discover`.
         secret: The client secret, or "" for a public client.
     """
-    methods = metadata.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
-    method = "client_secret_basic" if "client_secret_basic" in methods else "client_secret_post"
-    url, headers, form = ClientAuth(client_id, secret, method if secret else "none").prepare(
-        "POST",
-        metadata["token_endpoint"],
-        {"Content-Type": "application/x-www-form-urlencoded"},
-        form,
-    )
-    return await request_json(outgoing, url, headers=headers, form=form)
+    methods = get_advertised(metadata, "token_endpoint_auth_methods")
+    method: AuthMethod = "client_secret_basic"  # the default (OpenID Connect Discovery 1.0 §3)
+    if not secret:
+        method = "none"
+    elif methods and method not in methods:
+        method = "client_secret_post"
+    headers, form = authenticate_client(form, client_id=client_id, secret=secret, method=method)
+    return await request_json(outgoing, metadata["token_endpoint"], headers=headers, form=form)
 
 
 async def request_json(

@@ -178,7 +178,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     session = sso.sign_in(user, tokens, previous=sessions.find(tokens.payload.decode()))
     ctx.session = None  # the page must not show a session that has just been replaced
     if session is None:
-        return ctx.render("no_role.html", status=403, name=user.name, groups=user.groups)
+        return ctx.render("no_role.html", status=403, user=user)
     headers = (
         session_cookie_header(ctx, sessions.cookie(session), secure=sso.client.is_secure),
         sso.client.state_cookie_header(""),

@@ -28,7 +28,7 @@ from node.config import Config
 from node.errors import ConfigInvalid
 from node.gateway.exchange.errors import SignInRefused
 from node.outbound.http import Outgoing
-from node.privacy.oidc.id_token import get_claim, validate_id_token
+from node.privacy.oidc.id_token import TOO_WEAK, get_claim, validate_id_token
 from node.privacy.oidc.issuer_client import (
     IssuerRefusal,
     IssuerUnavailable,
@@ -79,6 +79,7 @@ class ClientRegistration:
         reauthenticate: Whether users must authenticate even if they have a session at the provider.
         secret_source: The file or variable that `read_secret` reads. Registrations are cache keys,
             and this is compared in place of the function.
+        acr_values: The levels of assurance to request.
     """
 
     issuer: str
@@ -89,6 +90,7 @@ class ClientRegistration:
     home: str
     reauthenticate: bool = False
     secret_source: str = ""
+    acr_values: tuple[str, ...] = ()
 
     @property
     def path(self) -> str:
@@ -122,12 +124,14 @@ class OpenIdUser(NamedTuple):
         actor: Pseudonym for the ledger.
         roles: Roles at this node, in the order of `[roles]`.
         groups: Groups at the provider.
+        has_group_overage: Whether the provider left the groups out because there are too many.
     """
 
     actor: str
     name: str
     roles: tuple[str, ...]
     groups: tuple[str, ...]
+    has_group_overage: bool = False
 
 
 class OpenIdClient:
@@ -194,6 +198,7 @@ class OpenIdClient:
             state=auth_state.state,
             code_verifier=auth_state.verifier,
             nonce=auth_state.nonce,
+            acr_values=" ".join(self._registration.acr_values) or None,
             **({"prompt": "login", "max_age": 0} if self._registration.reauthenticate else {}),
         )
         return url, self._signer.dumps(auth_state)
@@ -210,7 +215,9 @@ class OpenIdClient:
             )
         if "code" not in params:
             error_text = params.get("error_description") or params.get("error") or "no reason given"
-            raise Problem("sign-in-failed", f"the identity provider reported: {error_text[:300]}")
+            detail = f"the identity provider reported: {error_text[:300]}"
+            is_too_weak = params.get("error") == "unmet_authentication_requirements"
+            raise Problem("sign-in-failed", detail, code=TOO_WEAK if is_too_weak else None)
         if auth_state.state in self._in_progress:
             raise Problem("sign-in-failed", "this sign-in is already being completed")
         self._in_progress.add(auth_state.state)
@@ -375,6 +382,14 @@ class ConsoleOpenIdClient(OpenIdClient):
                 return userinfo | claims
         return claims
 
+    def _has_group_overage(self, claims: dict[str, Any]) -> bool:
+        """Microsoft Entra ID replaces over 200 groups by a reference to its Graph API."""
+        references = claims.get("_claim_names")
+        return get_claim(claims, self._role_claim) is None and (
+            (isinstance(references, dict) and self._role_claim in references)
+            or (self._role_claim == "groups" and "hasgroups" in claims)
+        )
+
     def _build_user(self, claims: dict[str, Any]) -> OpenIdUser:
         role_claim = get_claim(claims, self._role_claim)
         if not isinstance(role_claim, list):
@@ -383,7 +398,9 @@ class ConsoleOpenIdClient(OpenIdClient):
         roles = tuple(dict.fromkeys(role for group, role in self._roles.items() if group in groups))
         name = str(claims.get("name") or claims.get("preferred_username") or claims["sub"])
         actor = self._pseudonyms.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""
-        return OpenIdUser(actor, name, roles, groups)
+        if has_overage := self._has_group_overage(claims):
+            log.warning("the identity provider omitted a user's groups (group overage)")
+        return OpenIdUser(actor, name, roles, groups, has_overage)
 
 
 def _read_auth_state(request: Request, signer: CookieSigner) -> _AuthState | None:
@@ -394,6 +411,12 @@ def pending_issuer(request: Request, signer: CookieSigner) -> str:
     """Return the issuer of the sign-in in progress in this browser, or "" if there is none."""
     auth_state = _read_auth_state(request, signer)
     return "" if auth_state is None else auth_state.issuer
+
+
+def pending_payload(request: Request, signer: CookieSigner) -> bytes:
+    """Return the payload of the sign-in in progress in this browser, which may be empty."""
+    auth_state = _read_auth_state(request, signer)
+    return b"" if auth_state is None else auth_state.payload
 
 
 def is_safe_redirect(url: str) -> bool:

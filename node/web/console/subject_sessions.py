@@ -234,13 +234,24 @@ def get_current_session(ctx: PageContext) -> SubjectSession | None:
 async def await_session(ctx: PageContext) -> SubjectSession | None:
     """Return the session once its access log has been fetched. Raises Problem if that failed."""
     session = get_current_session(ctx)
-    if session is not None and session.fetch_task is not None:
+    if session is not None and await _needs_new_sign_in(ctx, session):
+        get_sessions(ctx).remove(session.key)
+    elif session is not None and session.fetch_task is not None:
         task = session.fetch_task
         await asyncio.wait([task])
         if not task.cancelled() and (error := task.exception()) is not None:
             get_sessions(ctx).remove(session.key)
             raise error
     return get_current_session(ctx)  # the user may have signed out meanwhile
+
+
+async def _needs_new_sign_in(ctx: PageContext, session: SubjectSession) -> bool:
+    """Return True if the token is no longer accepted, as after a vote for stronger sign-ins."""
+    try:
+        await my_data.authenticate_person(ctx.department, session.id_token)
+    except Problem as problem:
+        return problem.kind == "sign-in-refused"
+    return False
 
 
 async def get_tagged_session(ctx: PageContext) -> SubjectSession | None:
@@ -322,6 +333,7 @@ def list_registrations(department: DepartmentContext) -> list[ClientRegistration
                 home=HOME,
                 reauthenticate=True,  # the browser may be shared
                 secret_source=config.console.my_data_secret_file if has_secret else "",
+                acr_values=issuer.acr_values,
             )
         )
     return registrations

@@ -8,7 +8,7 @@ from common.identifiers import NumberFormat
 from common.number_declaration import find_declaration_error, list_ambiguous_patterns
 from common.terms.proposals import describe_retained_evidence
 from contracts.consortium import get_member, get_node, list_serving_nodes
-from contracts.governance import get_open_proposals
+from contracts.governance import get_open_proposals, get_proposal, is_open
 from contracts.issuers import Issuer, get_issuers, get_portal
 from contracts.membership import (
     Action,
@@ -22,7 +22,8 @@ from contracts.membership import (
 from contracts.resident_number import get_patterns
 from contracts.retained_evidence import find_retained_evidence
 from ledger.types import NodeId
-from node.privacy.oidc.issuer_client import IssuerUnavailable, discover
+from node.errors import LocalizedText
+from node.privacy.oidc.issuer_client import IssuerUnavailable, discover, get_advertised
 from node.privacy.oidc.issuer_keys import fetch_keys
 from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import REQUEST_POOL, in_thread
@@ -35,8 +36,8 @@ async def check_action(department: DepartmentContext, action: Action) -> list[st
     """Check an action that the ledger would accept, and return warnings for its proposer.
 
     Raises:
-        Problem: A resident number would have two spellings or a spelling two meanings, nobody could
-            sign in at an issuer, a retirement would abandon evidence without saying so, or a title
+        Problem: A resident number would have two spellings or a spelling two meanings, an issuer
+            is unusable or unsafe, a retirement would abandon evidence without saying so, or a title
             would mislead.
     """
     match action:
@@ -47,6 +48,7 @@ async def check_action(department: DepartmentContext, action: Action) -> list[st
             return []
         case AddIssuer():
             await in_thread(_check_spelling, department, action.issuer, executor=REQUEST_POOL)
+            _check_level(department, action.issuer)
             return await _check_issuer(department, action.issuer)
     return await in_thread(_check_membership_change, department, action, executor=REQUEST_POOL)
 
@@ -185,6 +187,30 @@ def _check_title(view: LedgerView, action: RenameDepartment) -> list[str]:
     return [f"the title will no longer have a translation into {tag}" for tag in sorted(dropped)]
 
 
+async def list_voter_warnings(department: DepartmentContext, proposal_id: bytes) -> list[str]:
+    """Check an open proposal's issuer from this node, which has to verify its tokens too."""
+    proposal = get_proposal(department.node.view(), proposal_id)
+    if proposal is None or not isinstance(proposal.action, AddIssuer):
+        return []
+    if not is_open(proposal, time_ms=department.node.ledger_clock.now_ms()):
+        return []
+    try:
+        return await _check_issuer(department, proposal.action.issuer)
+    except Problem as problem:
+        return [problem.detail]
+
+
+def _check_level(department: DepartmentContext, issuer: Issuer) -> None:
+    """The contracts accept an issuer without a level, because older ones must stay valid."""
+    if department.node.rules >= 2 and not issuer.states_level:
+        detail = (
+            "say how strongly a person must sign in. List the accepted levels, as in "
+            '"acr_values": ["substantial", "high"]. If the provider itself allows only strong '
+            'sign-ins for this client, set "provider_enforces_level": true'
+        )
+        raise Problem("refused", detail, code="invalid-issuer")
+
+
 async def _check_issuer(department: DepartmentContext, issuer: Issuer) -> list[str]:
     number_format = NumberFormat(get_patterns(department.node.executed_view()), issuer.spelling)
     if (error := number_format.find_spelling_error()) is not None:
@@ -198,22 +224,70 @@ async def _check_issuer(department: DepartmentContext, issuer: Issuer) -> list[s
     except IssuerUnavailable as failure:
         detail = f"this node cannot get the keys of {issuer.url}: {failure}. {failure.remedy}"
         raise Problem("refused", detail.rstrip(". "), code="invalid-issuer") from None
+    if issuer.iat_is_auth_time:
+        _check_no_refresh_tokens(issuer, metadata)
+    warnings: list[str] = []
+    if not issuer.states_level:
+        warnings.append(
+            LocalizedText(
+                "no node will check how strongly a person has signed in; that needs `acr_values`, "
+                "and rules version 2"
+            )
+        )
     if mirror:
-        return [f"only the keys were checked, because this node uses a mirror for {issuer.url}"]
-    return _list_unadvertised(issuer, metadata)
+        text = LocalizedText(
+            "only the keys were checked, because this node uses a mirror for %(url)s",
+            url=issuer.url,
+        )
+        return [*warnings, text]
+    return [*warnings, *_list_unadvertised(issuer, metadata)]
 
 
-def _list_unadvertised(issuer: Issuer, metadata: Mapping[str, Any]) -> list[str]:
+def _check_no_refresh_tokens(issuer: Issuer, metadata: Mapping[str, Any]) -> None:
+    """A refresh token yields ID tokens with a new `iat`, for which nobody has signed in."""
+    scopes = [*issuer.scope.split(), *get_advertised(metadata, "scopes")]
+    if not metadata:
+        detail = LocalizedText(
+            "this node uses a mirror, so it cannot check that %(url)s offers no refresh tokens. "
+            "Have a department that reaches the provider check `iat_is_auth_time` and propose it",
+            url=issuer.url,
+        )
+    elif "refresh_token" in get_advertised(metadata, "grant_types") or "offline_access" in scopes:
+        detail = LocalizedText(
+            "%(url)s offers refresh tokens, with which the portal could act without the person. "
+            "Remove `iat_is_auth_time`, and have the provider put `auth_time` into its ID tokens",
+            url=issuer.url,
+        )
+    else:
+        return
+    raise Problem("refused", detail, code="invalid-issuer")
+
+
+def _list_unadvertised(issuer: Issuer, metadata: Mapping[str, Any]) -> Iterator[str]:
     """These are only warnings, because a provider may advertise less than it supports.
 
     See OpenID Connect Discovery 1.0 §3.
     """
-    scopes, claims = metadata.get("scopes_supported"), metadata.get("claims_supported")
-    missing = []
-    if isinstance(scopes, list):
-        missing += [f"scope {each}" for each in issuer.scope.split() if each not in scopes]
-    if isinstance(claims, list):
-        for path in (issuer.person_claim, issuer.represented_claim, issuer.represented_until_claim):
-            if path and path not in claims and path.partition(".")[0] not in claims:
-                missing.append(f"claim {path}")
-    return [f"{issuer.url} does not advertise the {each}; check the name" for each in missing]
+    url = issuer.url
+    scopes, claims = get_advertised(metadata, "scopes"), get_advertised(metadata, "claims")
+    for scope in issuer.scope.split():
+        if scopes and scope not in scopes:
+            yield LocalizedText(
+                "%(url)s does not advertise the scope %(name)s; check the name", url=url, name=scope
+            )
+    for path in (issuer.person_claim, issuer.represented_claim, issuer.represented_until_claim):
+        if claims and path and path not in claims and path.partition(".")[0] not in claims:
+            yield LocalizedText(
+                "%(url)s does not advertise the claim %(name)s; check the name", url=url, name=path
+            )
+    for level in issuer.acr_values:
+        if level not in get_advertised(metadata, "acr_values"):
+            yield LocalizedText(
+                "%(url)s does not advertise the level %(name)s; check the name", url=url, name=level
+            )
+    if "auth_time" not in claims and not issuer.iat_is_auth_time:
+        yield LocalizedText(
+            "%(url)s does not advertise the claim `auth_time`. If its ID tokens lack it, nobody "
+            "can sign in. A provider without sessions needs `iat_is_auth_time`",
+            url=url,
+        )

@@ -36,6 +36,7 @@ class Provider:
     issues_refresh_tokens: bool = True
     error: Exception | None = None
     issued: int = 0
+    claims: dict[str, Any] = field(default_factory=dict)
 
     async def discover(self, *_: Any) -> dict[str, str]:
         names = ("authorization_endpoint", "token_endpoint", "end_session_endpoint")
@@ -51,7 +52,7 @@ class Provider:
         self.issued += 1
         claims = {"sub": self.subject, "groups": self.groups, "nonce": request.get("code")}
         refresh = {"refresh_token": f"refresh-{self.issued}"} if self.issues_refresh_tokens else {}
-        return {"id_token": id_tokens.token("", **claims)} | refresh
+        return {"id_token": id_tokens.token("", **claims | self.claims)} | refresh
 
 
 @dataclass
@@ -145,6 +146,18 @@ def signed_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Scen
         run(tmp_path, open_browser, prepare=configure)
 
     return run_scenario
+
+
+def test_group_overage_is_named(provider, signed_in) -> None:
+    async def scenario(office: Office) -> None:
+        provider.claims = {"groups": None}
+        assert "reported no groups" in (await office.sign_in()).text
+        for marker in ({"_claim_names": {"groups": "src1"}}, {"hasgroups": True}):
+            provider.claims = {"groups": None} | marker
+            page = await office.sign_in()
+            assert page.status_code == 403 and "group overage" in page.text
+
+    signed_in(scenario)
 
 
 def test_open_account_is_confirmed_once_for_concurrent_requests(provider, signed_in) -> None:

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.slow
 
 SCOPE = "openid national_id"
 NUMBER = "60001019906"
+USE_IAT = {"iat_is_auth_time": True}
 
 
 @dataclass
@@ -43,6 +44,7 @@ class City:
             "client_id": id_tokens.CLIENT_ID,
             "scope": SCOPE,
             "spelling": "EE###########",
+            "acr_values": ["high"],
         } | changes
         file = self.node.folder / "issuer.json"
         file.write_text(json.dumps({name: value for name, value in issuer.items() if value}))
@@ -124,6 +126,13 @@ def test_api_refuses_a_second_spelling(city: City) -> None:
         ({"scope": ["openid"]}, {}, "`scope` must be a string"),
         ({"scopes": "openid"}, {}, "`scopes` is not one of"),
         ({"person_claim": None}, {}, "`person_claim` is missing"),
+        ({"acr_values": None}, {}, "say how strongly a person must sign in"),
+        ({"acr_values": "high"}, {}, "`acr_values` must be a list"),
+        ({"acr_values": ["substantial high"]}, {}, "without spaces"),
+        ({"provider_enforces_level": True}, {}, "not both"),
+        ({"iat_is_auth_time": "yes"}, {}, "must be true or false"),
+        (USE_IAT, {"grant_types_supported": ["refresh_token"]}, "offers refresh tokens"),
+        (USE_IAT, {"scopes_supported": ["offline_access"]}, "offers refresh tokens"),
     ],
 )
 def test_unusable_issuer_is_refused_when_proposed(
@@ -136,12 +145,34 @@ def test_unusable_issuer_is_refused_when_proposed(
 
 
 def test_proposer_is_warned_of_scope_and_claim_that_are_not_advertised(city: City) -> None:
-    city.publish(scopes_supported=SCOPE.split(), claims_supported=["number"])
+    city.publish(
+        scopes_supported=SCOPE.split(),
+        claims_supported=["number", "auth_time"],
+        acr_values_supported=["high"],
+    )
     assert "warning" not in words(city.propose_issuer("--dry-run", client_id="new"))
     shown = words(city.propose_issuer("--dry-run", scope="openid natoinal_id", person_claim="nr"))
     assert "does not advertise the scope natoinal_id" in shown
     assert "does not advertise the claim nr" in shown
     assert "would be accepted" in shown
+
+
+def test_proposer_is_warned_of_a_level_that_is_not_advertised(city: City) -> None:
+    city.publish(acr_values_supported=["high"])
+    shown = words(city.propose_issuer("--dry-run", acr_values=["hihg"]))
+    assert "does not advertise the level hihg" in shown
+
+
+def test_provider_may_enforce_the_level_itself(city: City) -> None:
+    result = city.propose_issuer("--dry-run", acr_values=None, provider_enforces_level=True)
+    assert "would be accepted" in words(result)
+
+
+def test_proposer_is_warned_of_a_provider_without_auth_time(city: City) -> None:
+    city.publish(claims_supported=["number"], grant_types_supported=["authorization_code"])
+    assert "nobody can sign in" in words(city.propose_issuer("--dry-run", client_id="new"))
+    shown = words(city.propose_issuer("--dry-run", **USE_IAT))
+    assert "would be accepted" in shown and "auth_time" not in shown
 
 
 def test_portal_requests_the_scope_and_converts_the_number(city: City) -> None:

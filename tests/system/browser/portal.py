@@ -53,7 +53,7 @@ def run_issuer(cluster: Cluster) -> Iterator[ProviderUser]:
 def switch_user(person: ProviderUser, name: str, number: str, **claims: object) -> None:
     """Change the user that the issuer signs in."""
     person.name, person.subject = name, f"u-{number}"
-    person.claims = {"number": number, **claims}
+    person.claims = {"number": number, "acr": "high", **claims}
 
 
 def register_issuer(cluster: Cluster, person: ProviderUser) -> None:
@@ -64,6 +64,7 @@ def register_issuer(cluster: Cluster, person: ProviderUser) -> None:
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
         "client_id": CLIENT_ID,
+        "acr_values": ["high"],
     }
     pass_proposal(
         cluster,

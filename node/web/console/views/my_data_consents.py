@@ -215,6 +215,12 @@ async def _start_sign_in(
     return redirect_page(url, headers=headers)
 
 
+def get_request_url(payload: bytes) -> str:
+    """Return the URL of the request for consent on which a sign-in was to decide."""
+    decision = _DECISION.decode(payload)
+    return _request_url(decision.grant_id, decision.return_to)
+
+
 async def describe_decision(ctx: PageContext, tokens: TokenResponse) -> dict[str, Any]:
     """Return the variables with which `confirm_consent.html` states a decision. Raises Problem."""
     decision = _DECISION.decode(tokens.payload)
@@ -226,7 +232,7 @@ async def describe_decision(ctx: PageContext, tokens: TokenResponse) -> dict[str
     except Problem:
         if is_agreement:  # a person can decline even while the grant is suspended
             raise
-    cancel_url = _request_url(decision.grant_id, decision.return_to)
+    cancel_url = get_request_url(tokens.payload)
     return {"is_agreement": is_agreement, "asked": asked, "cancel_url": cancel_url}
 
 

@@ -13,9 +13,15 @@ import asyncio
 import contextlib
 from dataclasses import replace
 
-from node.privacy.oidc.id_token import SIGN_IN_AGE_MS_MAX, VerifiedSubject
+from contracts.issuers import get_portal
+from node.privacy.oidc.id_token import (
+    SIGN_IN_AGE_MS_MAX,
+    TOO_WEAK,
+    VerifiedSubject,
+    find_token_response_error,
+)
 from node.web.console.login import is_secure, render_signed_out
-from node.web.console.oidc import TokenResponse, pending_issuer
+from node.web.console.oidc import TokenResponse, pending_issuer, pending_payload
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
 from node.web.console.subject_sessions import (
     DECISION_COOKIE,
@@ -31,7 +37,11 @@ from node.web.console.subject_sessions import (
     list_registrations,
     parse_return_url,
 )
-from node.web.console.views.my_data_consents import describe_decision, record_decision
+from node.web.console.views.my_data_consents import (
+    describe_decision,
+    get_request_url,
+    record_decision,
+)
 from node.web.handlers import my_data
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
@@ -71,13 +81,33 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     """Handle the OpenID Connect callback, and start a session."""
     sessions = get_sessions(ctx)
     client = get_client(ctx, pending_issuer(ctx.request, sessions.signer) or "unknown")
-    with citizen_errors():
-        tokens = await client.handle_callback(ctx.request)
-        subject = await my_data.authenticate_person(ctx.department, tokens.id_token)
+    try:
+        with citizen_errors():
+            tokens = await client.handle_callback(ctx.request)
+            _check_token_response(ctx.department, tokens)
+            subject = await my_data.authenticate_person(ctx.department, tokens.id_token)
+    except Problem as problem:
+        if problem.code != TOO_WEAK:
+            raise
+        payload = pending_payload(ctx.request, sessions.signer)
+        request_url = get_request_url(payload) if payload else ""
+        return ctx.render("my_data_weak_sign_in.html", status=403, request_url=request_url)
     session, cookie = _start_session(ctx, tokens, subject)
     url = f"{CONFIRM}?session={session.url_tag}" if session.decision else tokens.next_url
     # This request is cross-site, and an HTTP redirect would be too (`get_current_session`).
     return redirect_page(url, headers=(cookie, client.state_cookie_header("")))
+
+
+def _check_token_response(department: DepartmentContext, tokens: TokenResponse) -> None:
+    """Raise Problem, and tell the operator, if the issuer's other tokens make it unsafe."""
+    url = tokens.claims["iss"]
+    registered = get_portal(department.node.view()).find_issuer(url)
+    if registered is None:  # a vote has just removed it, so its ID token is refused next
+        return
+    error = find_token_response_error(registered.issuer, tokens.access_token, tokens.refresh_token)
+    if error is not None:
+        department.shared.issuer_keys.record_sign_in(url, claim_error=error)
+        raise Problem("identity-provider-failed", f"the identity provider is unsafe: {error}")
 
 
 def _start_session(

@@ -179,7 +179,9 @@ class IssuerJson(RequestModel):
     scope: str = Field(default=DEFAULT_SCOPE, max_length=500, pattern=f"^{SCOPE_PATTERN}$")
     spelling: str = Field(default="", max_length=100)
     acr_values: list[Annotated[str, Field(pattern=f"^{ACR_PATTERN}$")]] = Field(
-        default=[], max_length=ACR_VALUES_MAX
+        default=[],
+        max_length=ACR_VALUES_MAX,
+        strict=False,  # a response is built from the ledger's tuple
     )
     provider_enforces_level: bool = False
     iat_is_auth_time: bool = False

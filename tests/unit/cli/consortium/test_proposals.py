@@ -113,7 +113,8 @@ class Handler(BaseHTTPRequestHandler):
         if self.headers["Transfer-Encoding"] == "chunked":  # a signed record, in one chunk
             content = self.rfile.read(int(self.rfile.readline(), 16) + len(b"\r\n0\r\n\r\n"))
         self.server.written.append((self.path, content))
-        self._answer({"record_id": WRITTEN, "height": 7, "leaf_index": 9, "certified": True})
+        result = {"record_id": WRITTEN, "height": 7, "leaf_index": 9, "certified": True}
+        self._answer(self.server.answers.get(f"POST {self.path}", result))
 
     def log_message(self, *_: Any) -> None:
         """Suppress logging."""
@@ -340,9 +341,19 @@ def test_voter_is_warned_that_consents_end(node: Node, command: tuple[str, ...])
     assert warns_of_consents(node, *command)
 
 
+def test_voter_sees_the_checks_of_an_issuer_before_the_ballot(node: Node) -> None:
+    path = f"/v1/proposals/{PROPOSAL}"
+    action = {"action": "add-issuer", "portal": "health", "issuer": ISSUER}
+    node.answers[path] = SHOWN | {"action": action}
+    node.answers[f"POST {path}/ballot?dry_run=true"] = {"warnings": ["no auth_time"]}
+    shown = run_command(node, "vote", PROPOSAL, "yes")
+    assert shown.index("warning: no auth_time") < shown.index("is certified")
+
+
 def test_summary_of_an_issuer_has_every_setting() -> None:
-    issuer = ISSUER | {"person_claim": "email", "represented_claim": ""}
+    issuer = ISSUER | {"person_claim": "email", "represented_claim": "", "acr_values": ["a", "b"]}
     action = {"action": "add-issuer", "portal": "health", "issuer": issuer}
     assert _summarize_action(action) == (
-        "add-issuer health url=https://id.example client_id=my-data person_claim=email"
+        "add-issuer health url=https://id.example client_id=my-data person_claim=email "
+        "acr_values=a,b"
     )

@@ -14,7 +14,7 @@ from support.json_api import Call, JsonApi, Reply, json_api
 from support.private_ca import issue_certificates
 
 from contracts.issuers import Issuer, Portal, RegisteredIssuer
-from contracts.state import PORTAL
+from contracts.state import PORTAL, setting_key
 from ledger.checkpoints import origin
 from ledger.codec import encode
 from ledger.notes import COSIGNATURE_TYPE, verifier_key
@@ -142,6 +142,7 @@ def test_client_secret_is_sent_only_to_its_issuer(
     issuers = [Issuer(f"{server.url}/{realm}", "person", "", "", "my-data") for realm in realms]
     registered = tuple(RegisteredIssuer(each, number) for number, each in enumerate(issuers, 1))
     state = {PORTAL: encode(Portal("housing", registered, len(registered)))}
+    state[setting_key("rules")] = (1).to_bytes(8)
     monkeypatch.setattr(identity_providers, "read_stored_state", lambda _, read: read(state))
     with (folder / "node.toml").open("a") as file:
         file.write(f'{TRUST}[console]\npublic_url = "{server.url}"\n')
@@ -151,6 +152,9 @@ def test_client_secret_is_sent_only_to_its_issuer(
     checks = identity_providers.check_identity_providers(load_config(folder / "node.toml"))
     assert received == recipients
     assert [check.state for check in checks if check.name == "sign-in"] == states
+    state[setting_key("rules")] = (2).to_bytes(8)
+    checks = identity_providers.check_identity_providers(load_config(folder / "node.toml"))
+    assert sum("no node checks how strongly" in check.text for check in checks) == len(issuers)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from support.id_tokens import FixedKeys
 from contracts.grants import GrantEvent
 from contracts.issuers import Issuer, Portal, RegisteredIssuer
 from contracts.resident_number import ResidentNumberState
-from contracts.state import PORTAL, RESIDENT_NUMBER
+from contracts.state import PORTAL, RESIDENT_NUMBER, setting_key
 from ledger.codec import encode
 from ledger.genesis import ResidentNumber
 from node.gateway.exchange.errors import SignInRefused
@@ -37,8 +37,9 @@ OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
 class FakeLedger:
     """A ledger state that lists the given issuer."""
 
-    def __init__(self, issuer: Issuer) -> None:
+    def __init__(self, issuer: Issuer, rules: int = 1) -> None:
         self._values = {
+            setting_key("rules"): rules.to_bytes(8),
             PORTAL: encode(Portal(id_tokens.PORTAL, (RegisteredIssuer(issuer, 1),), 1)),
             RESIDENT_NUMBER: encode(ResidentNumberState(NUMBER, is_in_use=True)),
         }
@@ -46,12 +47,20 @@ class FakeLedger:
     def get(self, key: bytes) -> bytes | None:
         return self._values.get(key)
 
+    def list_items(self, _: bytes) -> list[bytes]:
+        return []
+
 
 def verify(
-    token: str, *, portal: str = id_tokens.PORTAL, keys: IssuerKeys | None = None
+    token: str,
+    *,
+    portal: str = id_tokens.PORTAL,
+    keys: IssuerKeys | None = None,
+    rules: int = 1,
+    **issuer: Any,
 ) -> VerifiedSubject:
     ledger, now_ms = (
-        FakeLedger(id_tokens.issuer(spelling="NL#########")),
+        FakeLedger(id_tokens.issuer(spelling="NL#########", **issuer), rules),
         time.time_ns() // 1_000_000,
     )
     keys = keys or FixedKeys()
@@ -131,7 +140,7 @@ def test_representative_gets_identifiers_of_represented_person() -> None:
     assert found.expires_ms == until * 1_000
     longer = {"number": "SYN-0003", "until": until + 86_400}
     assert (
-        verify(id_tokens.token(ADA, auth_time=now, represents=longer)).expires_ms
+        verify(id_tokens.token(ADA, auth_time=now, represents=longer), rules=2).expires_ms
         == (now + 600) * 1_000
     )
 
@@ -184,6 +193,9 @@ INVALID_TOKENS: dict[str, tuple[Callable[[], str], str]] = {
     "an untyped logout token": (lambda: id_tokens.token(ADA, events={}), "sign-in-refused"),
     "a Keycloak access token": (lambda: id_tokens.token(ADA, typ="Bearer"), "sign-in-refused"),
     "a Cognito access token": (lambda: id_tokens.token(ADA, token_use="access"), "sign-in-refused"),
+    "an unmarked access token": (lambda: id_tokens.token(ADA, nonce=None), "sign-in-refused"),
+    "one with a copied nonce": (lambda: id_tokens.token(ADA, scope="openid"), "sign-in-refused"),
+    "one with a list of scopes": (lambda: id_tokens.token(ADA, scp=["openid"]), "sign-in-refused"),
     "no subject": (lambda: id_tokens.token(ADA, sub=None), "sign-in-refused"),
     "a malformed nbf": (lambda: id_tokens.token(ADA, nbf="now"), "sign-in-refused"),
     "a future nbf": (lambda: id_tokens.token(ADA, nbf=int(time.time()) + 200), "sign-in-expired"),
@@ -226,6 +238,64 @@ def test_invalid_token_is_rejected(name: str) -> None:
     assert refused.value.code == code
 
 
+def test_id_token_with_scopes_is_recognized_by_the_hash_of_its_access_token() -> None:
+    assert verify(id_tokens.token(ADA, scp="openid", at_hash="h")).identifiers == (ADA,)
+
+
+@pytest.mark.parametrize(
+    ("claims", "is_safe"),
+    [
+        ({}, False),
+        ({"aud": "api"}, True),
+        ({"nonce": None}, True),
+        ({"scope": "openid"}, True),
+        ({"typ": "Bearer"}, True),
+    ],
+)
+def test_issuer_is_unsafe_if_its_access_token_would_pass(
+    claims: dict[str, Any], is_safe: bool
+) -> None:
+    access_token = id_tokens.token(ADA, **claims)
+    error = id_token.find_token_response_error(id_tokens.issuer(), access_token, "refresh")
+    assert (error is None) == is_safe
+    with pytest.raises(SignInRefused) if is_safe else nullcontext():
+        verify(access_token)
+
+
+@pytest.mark.parametrize("level", ["low", "HIGH", "", "substantial high", None, ["high"], 3])
+@pytest.mark.parametrize("number", [ADA, None])
+def test_level_must_be_one_of_the_listed_ones(level: Any, number: str | None) -> None:
+    with pytest.raises(SignInRefused) as refused:
+        verify(id_tokens.token(number, acr=level), rules=2, acr_values=["substantial", "high"])
+    assert refused.value.code == "sign-in-too-weak"
+
+
+def test_level_is_not_checked_if_the_provider_enforces_it() -> None:
+    token = id_tokens.token(ADA, acr=None)
+    assert verify(token, rules=2, provider_enforces_level=True).identifiers == (ADA,)
+
+
+def test_issue_time_replaces_only_a_missing_sign_in_time() -> None:
+    now = int(time.time())
+    person = verify(id_tokens.token(ADA, auth_time=None, iat=now), rules=2, iat_is_auth_time=True)
+    assert person.expires_ms == (now + 600) * 1_000
+    for times in ({"auth_time": now - 700}, {"auth_time": None, "iat": now - 700}):
+        with pytest.raises(SignInRefused, match="more than 10 minutes ago"):
+            verify(id_tokens.token(ADA, **times), rules=2, iat_is_auth_time=True)
+
+
+@pytest.mark.parametrize(
+    ("rules", "lifetime_s", "session_s"),
+    [(1, 300, 300), (1, 190, 250), (1, 900, 600), (2, 40, 600)],
+)
+def test_sign_in_outlasts_its_token_only_under_rules_2(
+    rules: int, lifetime_s: int, session_s: int
+) -> None:
+    then = int(time.time()) - 200
+    token = id_tokens.token(ADA, iat=then, auth_time=then, exp=then + lifetime_s)
+    assert verify(token, rules=rules).expires_ms == (then + session_s) * 1_000
+
+
 def test_token_is_rejected_after_issuer_key_rotation() -> None:
     old = id_tokens.token(ADA)
     assert verify(old).identifiers == (ADA,)
@@ -260,6 +330,8 @@ NAMES = (
     "typ",
     "sub",
     "auth_time",
+    "acr",
+    "nonce",
     "number",
     "represents",
 )
