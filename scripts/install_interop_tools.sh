@@ -3,8 +3,8 @@
 #   1. The Debian packages that the tests need.
 #   2. In the user's cache, where all checkouts share them: Keycloak, OpenAPI Generator, Tessera's
 #      fsck, MySQL and actionlint.
-#   3. In .venv, from this checkout's lock files: API tools, API servers, Firebird's driver and, for
-#      root, the isolated machine that runs Docker Engine and a kubelet.
+#   3. In .venv, from this checkout's lock files: API tools, oidc-provider, API servers, Firebird's
+#      driver and, for root, the isolated machine that runs Docker Engine and a kubelet.
 #   4. In .pythons: other versions of Python.
 set -euo pipefail
 cd "$(dirname "$0")/.."

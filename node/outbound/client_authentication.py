@@ -21,5 +21,5 @@ def authenticate_client(
     """
     login = ClientAuth(client_id, secret, method, encode_client_credentials=True)
     headers = {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"}
-    _, headers, body = login.prepare("POST", "", headers, form)
-    return headers, body
+    _, with_login, body = login.prepare("POST", "", headers, form)
+    return dict(with_login), body

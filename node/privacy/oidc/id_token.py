@@ -232,7 +232,8 @@ def _check_level(claims: Mapping[str, Any], issuer: Issuer) -> None:
         return
     if "acr" not in claims:  # unlike a weak method, this is for the operator to correct
         raise _UnusableClaim("acr", "is missing", TOO_WEAK)
-    raise SignInRefused(TOO_WEAK, f"the claim acr is not one of {', '.join(issuer.acr_values)}")
+    levels = ", ".join(issuer.acr_values)
+    raise SignInRefused("sign-in-too-weak", f"the claim acr is not one of {levels}")
 
 
 def _read_subject(

@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -18,6 +19,8 @@ from typing import TYPE_CHECKING
 import httpx2
 import pytest
 from city.town.issuer import write_certificate
+from cryptography.hazmat.primitives.hashes import SHA1
+from cryptography.hazmat.primitives.twofactor.totp import TOTP
 from joserfc import jws
 from joserfc.jwk import ECKey, RSAKey
 from support import event_loop
@@ -46,6 +49,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 
 PASSWORD = "correct horse battery staple"
+OTP_SECRET = "made-up-for-the-test"
 
 
 @dataclass
@@ -106,6 +110,27 @@ def start_nginx(stack: ExitStack, terminal: Terminal, proxy: Proxy) -> None:
     wait_for(proxy.is_listening, "nginx to listen")
 
 
+def enrol_authenticator(terminal: Terminal) -> None:
+    """Give Ada an authenticator app, whose code the tests may use more than once."""
+    credential = {
+        "type": "otp",
+        "secretData": json.dumps({"value": OTP_SECRET}),
+        "credentialData": json.dumps(
+            {"subType": "totp", "digits": 6, "period": 30, "algorithm": "HmacSHA1"}
+        ),
+    }
+    find = "kcadm.sh get users -r citizens -q username=ada --fields id --format csv --noquotes"
+    terminal.run(
+        [
+            f"kcadm.sh update users/$({find}) -r citizens "
+            f"-s 'credentials={json.dumps([credential])}'",
+            "kcadm.sh update realms/citizens -s otpPolicyCodeReusable=true -s otpPolicyType=totp "
+            "-s otpPolicyAlgorithm=HmacSHA1 -s otpPolicyDigits=6 -s otpPolicyPeriod=30 "
+            "-s otpPolicyLookAheadWindow=4",
+        ]
+    )
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     needs_tool("java", "nginx")
@@ -143,6 +168,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         start_keycloak(stack, terminal, keycloak_port)
         terminal.run(page_section("Create the realm for officials", guide="keycloak.md"))
         terminal.run(page_section("Create the realm for citizens", guide="keycloak.md"))
+        terminal.run(page_section("Require a second factor", guide="keycloak.md"))
+        enrol_authenticator(terminal)
         terminal.run(page_section("Connect a portal", guide="keycloak.md"))
         with (node.folder / "node.toml").open("a", encoding="utf-8") as file:
             file.write("\n" + read_block(terminal, "Configure the node", "toml"))
@@ -156,11 +183,19 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield Site(proxy.url, terminal, browser)
 
 
+def enter_code(page: Page) -> None:
+    code = TOTP(OTP_SECRET.encode(), 6, SHA1(), 30).generate(time.time())
+    page.locator("#otp").fill(code.decode())
+    page.locator("#kc-login").click()
+
+
 def sign_in(page: Page, username: str) -> None:
     page.get_by_role("link", name="Sign in").click()
     page.locator("#username").fill(username)
     page.locator("#password").fill(PASSWORD)
     page.locator("#kc-login").click()
+    if username == "ada":
+        enter_code(page)
     page.get_by_role("button", name="Sign out").wait_for()
 
 
@@ -194,6 +229,24 @@ def test_citizen_signs_in_before_and_after_a_key_rotation(site: Site) -> None:
     assert sign_out(page) != old_key
 
 
+def test_citizen_who_lowers_the_requested_level_is_told_to_sign_in_again(site: Site) -> None:
+    page = site.open("/my-data")
+    started = page.request.get("/my-data/sign-in", max_redirects=0)
+    request = httpx2.URL(started.headers["location"])
+    assert request.params["acr_values"] == "substantial"
+    page.goto(str(request.copy_set_param("acr_values", "low")))
+    page.locator("#username").fill("ada")
+    page.locator("#password").fill(PASSWORD)
+    page.locator("#kc-login").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Sign in with a more secure method")
+    page.get_by_role("link", name="Sign in again").click()
+    page.get_by_role("link", name="Sign in").click()
+    page.locator("#password").fill(PASSWORD)
+    page.locator("#kc-login").click()
+    enter_code(page)
+    expect(page.locator("header")).to_contain_text("Ada Example")
+
+
 def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> None:
     local = site.terminal.replacements
     portal, issuer = (
@@ -211,12 +264,14 @@ def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> Non
         page.get_by_role("link", name="My data").click()
         page.get_by_role("link", name="Sign in").click()
         enter_password(page)
+        enter_code(page)
         expect(page.locator("header")).to_contain_text("Ada Example")
 
     with run_portal(portal, issuer, secret, my_data=f"{site.url}/my-data"):
         page = site.open(f"{portal}/sign-in")
         page.locator("#username").fill("ada")
         enter_password(page)
+        enter_code(page)
         open_my_data(page)
         copy = page.context.cookies(f"{site.url}/my-data")
         page.get_by_role("link", name="Back to the portal").first.click()
