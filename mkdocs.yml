@@ -104,6 +104,7 @@ nav:
           - reference/settings.md
           - reference/sources.md
           - reference/service-descriptions.md
+          - reference/identity-providers.md
           - reference/deployment.md
           - reference/monitoring.md
           - reference/failures.md

@@ -142,6 +142,10 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         "The person signed in too long ago, or the ID token has expired.",
         "Sign in again. The portal should send `max_age` to the issuer.",
     ),
+    "sign-in-too-weak": Denied(
+        "The person signed in with a method whose level of assurance is not accepted.",
+        "Sign in again with a stronger method. The portal should send the issuer's `acr_values`.",
+    ),
     "representation-expired": Denied(
         "The right to represent this person has expired.",
         "Sign in for yourself, or have the right renewed where it is registered.",

@@ -191,7 +191,8 @@ REFUSALS: dict[str, ErrorCode] = {
         "the vote.",
     ),
     "invalid-issuer": InvalidRequest(
-        "The description of the sign-in issuer is inconsistent, or its keys cannot be fetched.",
+        "The description of the sign-in issuer is incomplete or inconsistent, or its keys "
+        "cannot be fetched.",
         "Correct the description. If the node needs a proxy or a private CA to reach the issuer, "
         "set it under [outgoing] in node.toml.",
     ),

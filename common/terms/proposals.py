@@ -43,6 +43,9 @@ LABELS = {
     "represented_until_claim": N_("Claim for the end of a representation"),
     "scope": N_("Requested scopes"),
     "spelling": N_("Spelling of the number"),
+    "acr_values": N_("Accepted sign-in levels (acr)"),
+    "provider_enforces_level": N_("The provider alone enforces the sign-in level"),
+    "iat_is_auth_time": N_("A token’s issue time counts as the sign-in time"),
     "patterns": N_("Number patterns"),
 }
 """The label of each field of any action."""

@@ -37,6 +37,7 @@ from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_checks import list_voter_warnings
 from node.web.handlers.schemas import consortium as models
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.serializers import to_jsonable
@@ -108,7 +109,10 @@ async def cast_ballot(
 ) -> WriteResult | DryRunResult:
     """Cast or change this department's ballot. The ballot that decides a proposal executes it."""
     body = governance.Ballot(bytes.fromhex(proposal_id), payload.approves)
-    return await write(department, token, options, kind="consortium.ballot", body=body)
+    result = await write(department, token, options, kind="consortium.ballot", body=body)
+    if options.dry_run:
+        result.warnings += await list_voter_warnings(department, body.proposal_id)
+    return result
 
 
 def parse_action(payload: models.ActionJson) -> Action:

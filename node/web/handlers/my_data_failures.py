@@ -41,7 +41,13 @@ EXPLANATIONS: dict[FailureCause, _Explanation] = {
         "stewards of both departments must review the grant on the dataset `access-log`.",
     ),
     "sign-in": _Explanation(
-        ("sign-in-refused", "sign-in-expired", "representation-expired", "issuer-unavailable"),
+        (
+            "sign-in-refused",
+            "sign-in-expired",
+            "sign-in-too-weak",
+            "representation-expired",
+            "issuer-unavailable",
+        ),
         "Sign in again. If the error persists, run `concordat-node doctor` on the provider's node.",
     ),
     "rate-limited": _Explanation(("lookup-rate-limited",), "Try again in an hour."),

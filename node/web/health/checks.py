@@ -509,9 +509,9 @@ def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
                 "the latest sign-in at %(url)s was refused: %(why)s", url=url, why=claim_error
             )
             remedy = LocalizedText(
-                "Ask the provider which scope puts this claim into ID tokens, and how it is "
-                "written. Correct the scope, the claim or the spelling with `concordat consortium "
-                "propose add-issuer`."
+                "Compare the provider with docs/reference/identity-providers.md, and ask which "
+                "scope puts a missing claim into ID tokens. Correct the issuer's description with "
+                "`concordat consortium propose add-issuer`."
             )
             checks.append(HealthCheck("sign-in", "warning", text, remedy))
     return checks

@@ -25,6 +25,7 @@ from node.web.handlers.consortium import cast_ballot, get_consortium, proposal_v
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_checks import list_voter_warnings
 from node.web.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
 from node.web.handlers.submit import WriteOptions
 
@@ -221,7 +222,9 @@ def _closed_proposals(view: LedgerView, now_ms: int) -> Iterator[Proposal]:
             yield proposal
 
 
-def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
+def _confirm_vote(
+    ctx: PageContext, proposal_id: bytes, approves: bool, warnings: list[str]
+) -> None:
     """Require confirmation of a vote. Blocks. Raises Problem if there is no such proposal."""
     overview = get_consortium(ctx.department)
     titles = DepartmentTitles(overview.departments, ctx.translator)
@@ -238,6 +241,7 @@ def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         describe_evidence=partial(describe_retained_evidence, ctx.translator),
         approves=approves,
+        warnings=warnings,
         cancel_url="/console/consortium",
     )
 
@@ -255,7 +259,9 @@ async def _vote(ctx: PageContext) -> PageResponse:
             full_id = await run_sync(
                 lambda: resolve_id(ctx.department, proposal_id, what="proposal")
             )
-            await run_sync(_confirm_vote, ctx, bytes.fromhex(full_id), body.approves)
+            if "confirmed" not in ctx.form:
+                warnings = await list_voter_warnings(ctx.department, bytes.fromhex(full_id))
+                await run_sync(_confirm_vote, ctx, bytes.fromhex(full_id), body.approves, warnings)
             await cast_ballot(ctx.department, ctx.token, full_id, body, options)
         except Problem as problem:
             if problem.code != "already-voted":  # ignore a double click
