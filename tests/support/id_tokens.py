@@ -57,7 +57,6 @@ def claims(number: Any, **changes: Any) -> dict[str, Any]:
         "aud": CLIENT_ID,
         "number": number,
         "name": "Ada Example",
-        "nonce": "n-0",
         "acr": "high",
     }
     values = identity | {"iat": now, "exp": now + 300, "auth_time": now} | changes

@@ -7,7 +7,7 @@ Every department that receives a request about a person's data verifies the acco
 
 - Issuer: governance has approved it, and one of the keys that it publishes signed the token.
 - Audience: the requesting department is the portal, and the token was issued for its client id.
-- Type: it shows that it is an ID token, and not an access token, which other parties may hold.
+- Type: it is an ID token, and not an access token, which other parties may hold.
 - Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own. Under
   rules 2, that replaces `exp`, which many issuers set just long enough to complete a sign-in.
 - Strength: its `acr` is one of the issuer's `acr_values`, if there are any. The portal's request
@@ -377,13 +377,10 @@ def _is_for_client(claims: Mapping[str, Any], client_id: str) -> bool:
 
 
 def _find_unmarked_type_error(claims: Mapping[str, Any]) -> _UnusableClaim | None:
-    """Require evidence that a token is an ID token, because an access token need not be marked.
+    """Recognize an access token that is not marked as one, by the scopes that it grants.
 
-    The evidence is the `nonce` of a sign-in. Some issuers copy that to access tokens, which have
-    scopes. Others put scopes into ID tokens, and only those can have the access token's hash.
+    Some issuers put scopes into ID tokens too, but only those can have the access token's hash.
     """
-    if not isinstance(claims.get("nonce"), str):
-        return _UnusableClaim("nonce", "is missing, so this may be an access token")
     for name in ("scope", "scp"):
         if name in claims and "at_hash" not in claims:
             return _UnusableClaim(name, "is there without at_hash, so this may be an access token")
