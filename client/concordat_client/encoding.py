@@ -17,6 +17,7 @@ import re
 import unicodedata
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -213,17 +214,45 @@ def array(validator: Validator, *, minimum: int = 0, maximum: int = NATURAL_END)
     return check
 
 
+@dataclass(frozen=True)
+class Later:
+    """The validator of a field that a later rules version appended to a format.
+
+    An array omits such a field if it and all fields after it have their defaults, so that older
+    values keep their encoding.
+
+    Attributes:
+        default: As MessagePack decodes it, such as `[]` for an empty tuple.
+    """
+
+    validator: Validator
+    default: Any
+
+    def __call__(self, value: Any) -> Any:
+        """Validate the field's value."""
+        return self.validator(value)
+
+
 def fields(**validators: Validator) -> Validator:
-    """Return a validator that converts an array of exactly these fields to a dictionary."""
+    """Return a validator that converts an array of these fields to a dictionary.
+
+    The last fields may be `Later`. The dictionary has the defaults of those that the array omits.
+    """
+    defaults = [each.default for each in validators.values() if isinstance(each, Later)]
+    required = len(validators) - len(defaults)
     mismatch = f"an array does not have the {len(validators)} fields {', '.join(validators)}"
     unknown = f"a field after {list(validators)[-1]}"
 
     def check(value: Any) -> dict[str, Any]:
         if not isinstance(value, list):
             raise InvalidProof(mismatch)
-        parts = list(zip(validators.values(), value, strict=False))
+        appended = value[required:]
+        if 0 < len(appended) <= len(defaults) and appended[-1] == defaults[len(appended) - 1]:
+            raise InvalidProof("an array ends with a default, which is not canonical")
+        omitted = defaults[len(appended) :] if len(value) >= required else []
+        parts = list(zip(validators.values(), [*value, *omitted], strict=False))
         try:
-            if len(value) < len(validators):
+            if len(value) < required:
                 raise InvalidProof(mismatch)
             return _validate_parts(
                 parts,

@@ -14,7 +14,6 @@ from . import formats
 from .certified_block import verify_record_signature
 from .encoding import (
     array,
-    fields,
     from_base64,
     ignore_unknown,
     natural,
@@ -88,8 +87,7 @@ def verify_grant_request(raw: bytes, grant_id: str) -> Any:
     if record["record_id"].hex() != grant_id:
         raise InvalidProof("the record is not the grant's request")
     if record["kind"] == "emergency.start":
-        emergency = fields(request=formats.REQUEST, situation=formats.REASON)
-        return ignore_unknown(unpack, record["body"], emergency)["request"]
+        return ignore_unknown(unpack, record["body"], formats.EMERGENCY_START)["request"]
     if record["kind"] not in formats.RECORD_KINDS:
         raise NewerVersion(f"record kind {record['kind']}")
     return ignore_unknown(unpack, record["body"], formats.REQUEST)

@@ -43,9 +43,6 @@ FILE_BYTES_MAX = 64 * 1024 * 1024
 
 GENESIS_BYTES_MAX = 4 * 1024 * 1024
 
-_FIRST_GENESIS_PREFIX = b"\x99"
-"""First byte of a genesis that ends before `continues`: a MessagePack array of nine fields."""
-
 VOTER_CHAIN_REMEDY = (
     "If the voters have changed since the genesis, also pass the ledger's latest voter chain. "
     "Download it from /verify/voters.json at a department that you trust."
@@ -132,11 +129,8 @@ class TrustRoot:
         self.fingerprint = _fingerprint(self.ledger_id)
         if content["fingerprint"] != self.fingerprint:
             raise InvalidProof("the genesis file's fingerprint does not match its content")
-        is_first = content["genesis"][:1] == _FIRST_GENESIS_PREFIX
-        validator = formats.GENESIS if is_first else formats.SUCCESSOR_GENESIS
-        decoded = unpack(content["genesis"], validator, bytes_max=1024 * 1024)
-        if not is_first and decoded["continues"] is None:
-            raise InvalidProof("the genesis is not canonically encoded")
+        decoded = unpack(content["genesis"], formats.GENESIS, bytes_max=1024 * 1024)
+        is_first = decoded["continues"] is None
         self._verify_founders(decoded["departments"], content["signatures"], require_all=is_first)
         self.ledger_ids: tuple[bytes, ...] = (self.ledger_id,)
         if not is_first:

@@ -15,7 +15,8 @@ def is_same(one: Any, other: Any) -> bool:
     if isinstance(one, dict) and isinstance(other, dict):
         return one.keys() == other.keys() and all(is_same(one[k], other[k]) for k in one)
     if isinstance(other, dict):
-        other = list(other.values())
+        # An array omits the appended fields that have their defaults.
+        other = list(other.values())[: len(one) if isinstance(one, list | tuple) else None]
     if isinstance(one, list | tuple) and isinstance(other, list):
         return len(one) == len(other) and all(map(is_same, one, other, strict=True))
     return bool(one == other)

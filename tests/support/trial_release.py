@@ -112,32 +112,21 @@ def _add_vault_field(root: Path) -> None:
 def _change_python_verifier(path: Path) -> None:
     with _edit(path) as module:
         module.find_assignment("RECORD_KINDS").value.elts.append(ast.Constant("grant.review"))
-        assignment = module.find_assignment("REQUEST")
-        call = assignment.value
+        call = module.find_assignment("REQUEST").value
         terms = {keyword.arg: keyword.value for keyword in call.keywords}
         terms["disclosure"].args.append(ast.Constant("weekly"))
-        call.keywords.append(ast.keyword("keep_days", _parse("natural")))
-        # A request that does not use the term lacks the field.
-        padded = f"[*value, 0] if isinstance(value, list) and len(value) == {len(terms)} else value"
-        assignment.value = _parse(f"lambda value: {ast.unparse(call)}({padded})")
+        call.keywords.append(ast.keyword("keep_days", _parse("Later(natural, default=0)")))
 
 
 def _change_browser_verifier(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     for before, after in (
         ("const RECORD_KINDS =", 'const RECORD_KINDS = "grant.review " +'),
-        ('disclosure: oneOf("', 'disclosure: oneOf("weekly '),
-        ("const REQUEST = fields(", 'const REQUEST = withLaterField("keep_days", 0, '),
+        ('disclosure: oneOf("', 'keep_days: later(0), disclosure: oneOf("weekly '),
+        ('",\n  {\n    limits: fields(', ' keep_days",\n  {\n    limits: fields('),
     ):
         assert text.count(before) == 1, _describe_missing(before, path)
         text = text.replace(before, after)
-    text += """
-function withLaterField(name, fallback, names, inner) {
-  const read = fields(`${names} ${name}`, inner);
-  const count = names.split(" ").length;
-  return (values) => read(values.length === count ? [...values, fallback] : values);
-}
-"""
     path.write_text(text, encoding="utf-8")
 
 

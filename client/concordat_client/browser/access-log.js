@@ -14,7 +14,7 @@
 
 import { CHECKS, GRANT, RECEIPT_MODE, STATEMENTS, STATE_PART, arrayOf, bytes, fields, hashKey, hex } from "./verify.js";
 import { id, join, members, number, optional, require, sha, stateRoot, unhex } from "./verify.js";
-import { unpack, utf8, verify } from "./verify.js";
+import { ROW_CONDITION, unpack, utf8, verify } from "./verify.js";
 import { verifyVrf } from "./vrf.js";
 
 /** How long the verifier works before it lets the page handle input and repaint. */
@@ -83,7 +83,7 @@ export async function verifyKey(root, key, { key: declared = key, value, sibling
 
 /** Verifies and returns the complete list at an index key. Each item has `size` bytes. */
 async function verifyList(root, key, list, size) {
-  const { items, proof: { siblings, other } } = list;
+  const { accesses: items, proof: { siblings, other } } = list;
   require(hex(list.key) === hex(key), "wrong-subject");
   require(items.every((item) => item.length === size), "damaged");
   const value = items.length ? join([0x92], packBytes(key), await listHead(items)) : null;
@@ -93,12 +93,12 @@ async function verifyList(root, key, list, size) {
 
 // One provider's log: `VerifiableAccessLog` in docs/reference/format-fields.md
 
-const ACCESS_LIST = fields("key items proof", {
+const ACCESS_LIST = fields("key accesses proof", {
   proof: fields("siblings other", { other: fields("key_hash value_hash") }),
 });
 const ACCESS_LOG = fields("period until_ms covered identifiers accesses terms", {
   covered: ACCESS_LIST,
-  accesses: arrayOf(arrayOf(fields("grant_id epoch tag_proof list", { list: ACCESS_LIST }))),
+  accesses: arrayOf(arrayOf(fields("grant_id epoch tag_proof access_list", { access_list: ACCESS_LIST }))),
 });
 const ACCESS_TERMS = fields("version purpose legal_basis mode fields", { mode: RECEIPT_MODE });
 const PROVIDER_PERIODS = fields("periods expired_until_ms", {
@@ -113,7 +113,7 @@ const DAY_MS = 86_400_000;
 
 const toEightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
 const fromEightBytes = (data) => Number(`0x${hex(data)}`);
-const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 32)));
+const listGrantIds = (log) => log.covered.accesses.map((item) => hex(item.slice(0, 32)));
 
 /** Returns the person's access lists by index key, and whether no tag key was lost. */
 async function verifyLists(root, provider, log, grants, advance) {
@@ -135,7 +135,7 @@ async function verifyLists(root, provider, log, grants, advance) {
       const output = await verifyVrf(key, message, entry.tag_proof);
       require(output, "wrong-subject");
       const indexKey = join(grantId, output.slice(0, 32));
-      lists.set(hex(indexKey), { grant, items: await verifyList(root, indexKey, entry.list, 74) });
+      lists.set(hex(indexKey), { grant, items: await verifyList(root, indexKey, entry.access_list, 74) });
       advance();
     }
   }
@@ -173,7 +173,7 @@ function getLifetimeTerms({ request, earlier_terms }) {
   return {
     description: versions[0].description === request.description ? request.description : "",
     fields: [...new Set([...versions.flatMap((each) => each.fields), ...filtered])].sort(),
-    row_filter: request.row_filter.filter(isCommon).map(fields("field operator values")),
+    row_filter: request.row_filter.filter(isCommon).map(ROW_CONDITION),
   };
 }
 
@@ -203,7 +203,7 @@ async function verifyIndex(root, provider, { state, log }, grants, advance) {
   const terms = new Map();
   for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
   const accesses = lists.flatMap((list) => describeAccesses(list, terms));
-  const unopenedIds = log.covered.items.filter((item) => fromEightBytes(item.slice(72))).map((item) => hex(item.slice(0, 32)));
+  const unopenedIds = log.covered.accesses.filter((item) => fromEightBytes(item.slice(72))).map((item) => hex(item.slice(0, 32)));
   const unopenedGrants = [...new Set(unopenedIds)].sort().map((grantId) => describeParties(grants.get(grantId)));
   return { cutoff: index.until_ms, unopened: index.unopened, unopenedGrants, confirmed, differing, isWhole, accesses };
 }
