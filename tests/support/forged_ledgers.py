@@ -234,7 +234,8 @@ class Branch:
 
 def build_upgraded_ledger() -> Branch:
     """Return a certified ledger whose last two blocks have rules that this version lacks."""
-    consortium = InMemoryConsortium(("health",), voter_count=1, settings=(("rules-notice-ms", 0),))
+    settings = (("rules", RULES_SUPPORTED), ("rules-notice-ms", 0))
+    consortium = InMemoryConsortium(("health",), voter_count=1, settings=settings)
     branch, later = Branch(consortium), RULES_SUPPORTED + 1
     with patch("audit.verify.replay.execute_entry", partial(execute_entry, rules_supported=later)):
         support = NodeSupports(branch.genesis.genesis.voters[0], later)

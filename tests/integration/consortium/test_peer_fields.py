@@ -2,6 +2,7 @@
 
 import ast
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from support.in_process_cluster import bootstrap_cluster
 from support.patched_versions import make_patched_version
 from support.peer_formats import PEER_FORMATS, SEALED_PEER_FORMATS
 from support.proposals import pass_proposal
+from support.trial_release import RULES
 from support.write_load import wait_for
 
 from integration.consortium.small_dataset import add_source, count_rows, create_grant
@@ -37,7 +39,8 @@ def extend_peer_formats(directory: Path) -> None:
         tree, is_sender = ast.parse(source), module.startswith("node.")
         for node in ast.walk(tree):
             if isinstance(node, ast.ClassDef) and EXTENDED.get(node.name) == module:
-                node.body += ast.parse("added: int = 0\nlater = (2,)").body
+                earlier = getattr(import_module(module), node.name).later
+                node.body += ast.parse(f"added: int = 0\nlater = {(*earlier, RULES)}").body
             elif is_sender and isinstance(node, ast.Call) and ast.unparse(node.func) in EXTENDED:
                 node.keywords.append(ast.keyword("added", ast.Constant(5)))
         path.write_text(ast.unparse(tree), encoding="utf-8")
@@ -47,7 +50,7 @@ def extend_peer_formats(directory: Path) -> None:
 def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Provide a command prefix that runs the next version."""
     directory = tmp_path_factory.mktemp("next-version")
-    rules = ("contracts/consortium.py", "\nRULES_SUPPORTED = 1\n", "\nRULES_SUPPORTED = 2\n")
+    rules = ("contracts/consortium.py", "\nRULES_SUPPORTED = ", "\nRULES_SUPPORTED = 1 + ")
     launcher = make_patched_version(directory, rules, LOG_NEW_FIELD)
     extend_peer_formats(directory)
     return launcher
@@ -95,10 +98,10 @@ def test_new_fields_are_sent_only_once_their_rules_are_in_force(
     look_up()
     assert "received 0" in read_log("health") and "received 5" not in read_log("health")
 
-    pass_proposal(cluster, by=TITLES, action="upgrade-rules", number=2)
+    pass_proposal(cluster, by=TITLES, action="upgrade-rules", number=RULES)
     clients = [cluster[name].client("delegate") for name in TITLES]
     wait_for(
-        lambda: all(each.get("/v1/consortium")["settings"]["rules"] == 2 for each in clients),
+        lambda: all(each.get("/v1/consortium")["settings"]["rules"] == RULES for each in clients),
         "the new rules to be in force",
     )
     look_up()

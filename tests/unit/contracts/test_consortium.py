@@ -107,7 +107,7 @@ def test_genesis_lists_active_members_and_voters() -> None:
 def test_out_of_bounds_setting_is_refused(name: str) -> None:
     rule = SETTINGS[name]
     for value in (rule.minimum - 1, rule.maximum + 1):
-        with pytest.raises(Malformed, match="is not within|does not know its rules 2"):
+        with pytest.raises(Malformed, match=f"is not within|does not know its rules {value}"):
             check_genesis(with_setting(name, value))
 
 

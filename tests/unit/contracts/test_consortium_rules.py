@@ -10,6 +10,7 @@ from contracts import catalogue, state_machine
 from contracts.admin_events import AdminEvent
 from contracts.catalogue import Description
 from contracts.consortium import (
+    RULES_SUPPORTED,
     SETTINGS,
     NodeSupports,
     SettingRule,
@@ -242,11 +243,11 @@ def test_new_setting_exists_from_its_rules_version(monkeypatch: pytest.MonkeyPat
 
 
 def test_genesis_with_newer_rules_requires_software_update() -> None:
-    genesis = CITY.genesis_file.genesis
+    genesis, newer = CITY.genesis_file.genesis, RULES_SUPPORTED + 1
     for names in (("rules",), ("colour", "rules")):
-        later = msgspec.structs.replace(genesis, settings=tuple(Setting(each, 2) for each in names))
-        with pytest.raises(NewerFormatVersion, match="its rules 2"):
-            check_genesis(later)
+        settings = tuple(Setting(each, newer) for each in names)
+        with pytest.raises(NewerFormatVersion, match=f"its rules {newer}"):
+            check_genesis(msgspec.structs.replace(genesis, settings=settings))
 
 
 def test_rules_version_increases_by_one_at_a_time(governance: GovernanceScenario) -> None:
