@@ -149,6 +149,7 @@ def assemble_genesis(
 
     Args:
         voters: The departments whose nodes vote. If it is empty, all do.
+        settings: Unless they name a rules version, the ledger starts under the newest.
     """
     voting = [entry for entry in departments if not voters or entry.department in voters]
     if all(setting.name != "rules" for setting in settings):
@@ -301,13 +302,16 @@ def print_members(genesis: Genesis) -> None:
 
 
 def print_genesis(genesis: Genesis) -> None:
-    """Print what the founders agree to: members, nodes, resident number, settings and quorum."""
+    """Print what the founders agree to: members, resident number, rules, settings and quorum."""
     print_members(genesis)
     if genesis.continues is not None:
         click.echo(f"suspended: {', '.join(genesis.continues.suspended) or 'nobody'}")
     for line in wrap(describe_resident_number(genesis), get_width()):
         click.echo(escape_for_terminal(line))
     values = {entry.name: entry.value for entry in genesis.settings}
+    if genesis.continues is None:  # a successor inherits the version
+        rules = values.pop("rules", SETTINGS["rules"].default)
+        click.echo("\n".join(wrap(_describe_rules(rules), get_width())))
     settings = [
         (name, str(values[name]), str(rule.default), rule.meaning)
         for name, rule in SETTINGS.items()
@@ -318,6 +322,15 @@ def print_genesis(genesis: Genesis) -> None:
     else:
         click.echo("settings: all have their defaults")
     _print_quorum_table(genesis)
+
+
+def _describe_rules(rules: int) -> str:
+    if rules == RULES_SUPPORTED:
+        return f"rules version: {rules}, the newest that this release supports"
+    return (
+        f"rules version: {rules}. This release supports version {RULES_SUPPORTED}, whose features "
+        "are unavailable until a vote adopts it"
+    )
 
 
 def describe_resident_number(genesis: Genesis) -> str:

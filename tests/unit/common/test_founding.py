@@ -7,8 +7,14 @@ import pytest
 from msgspec.structs import replace
 from support.factories import InMemoryConsortium, node_description
 
-from common.founding import ControlledVoters, DuplicateAddress, assemble_genesis, check_nodes
-from contracts.consortium import genesis_state
+from common.founding import (
+    ControlledVoters,
+    DuplicateAddress,
+    assemble_genesis,
+    check_nodes,
+    print_genesis,
+)
+from contracts.consortium import RULES_SUPPORTED, genesis_state, get_setting
 from ledger.genesis import Genesis, GenesisFile, Predecessor, Setting
 from node.admin import disaster_recovery
 
@@ -60,6 +66,21 @@ def test_address_is_recognized_in_any_spelling(addresses: tuple[str, str]) -> No
     ]
     with pytest.raises(DuplicateAddress):
         assemble_genesis(departments, title="City", created_ms=1)
+
+
+@pytest.mark.parametrize(
+    ("settings", "rules", "shown"),
+    [((), RULES_SUPPORTED, "the newest"), ((Setting("rules", 1),), 1, "until a vote adopts it")],
+)
+def test_ledger_starts_under_the_newest_rules_unless_told_otherwise(
+    settings: tuple[Setting, ...], rules: int, shown: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = assemble_genesis(CITY.departments[:1], title="City", created_ms=1, settings=settings)
+    assert get_setting(genesis_state(file.genesis), "rules") == rules
+    print_genesis(file.genesis)
+    output = " ".join(capsys.readouterr().out.split())
+    assert f"rules version: {rules}" in output and shown in output
+    assert "settings: all have their defaults" in output
 
 
 def test_every_drafted_successor_can_be_signed() -> None:
