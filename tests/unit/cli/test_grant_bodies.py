@@ -1,0 +1,58 @@
+"""Commands send only the terms that are used, because a node refuses those it does not know."""
+
+from datetime import UTC
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from cli import grant
+from cli.grant_amendment import build_amendment
+from node.web.handlers.schemas.sharing import GrantRequestBody
+from node.web.handlers.serializers import grant_view
+from unit.contracts.harness import Scenario
+
+REQUIRED = {name for name, field in GrantRequestBody.model_fields.items() if field.is_required()}
+
+
+@pytest.fixture
+def current() -> dict[str, Any]:
+    scenario = Scenario()
+    view = grant_view(scenario.state, scenario.grant(), time_ms=scenario.time_ms)  # type: ignore[arg-type]
+    return view.model_dump(mode="json")
+
+
+def amend(current: dict[str, Any], *arguments: str) -> dict[str, Any]:
+    context = grant.grant_amend.make_context("amend", ["ab" * 32, *arguments])
+    return build_amendment(current, context.params, UTC)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "sent"),
+    [
+        ("--add-field insured", {"valid_until_ms"}),
+        ("--days 5", {"valid_for_ms"}),
+        ("--onward", {"valid_until_ms", "onward"}),
+        ("--no-onward", {"valid_until_ms"}),
+        ("--rows-max 77", {"valid_until_ms", "limits"}),
+    ],
+)
+def test_amendment_has_only_changes(
+    current: dict[str, Any], arguments: str, sent: set[str]
+) -> None:
+    assert set(amend(current, *arguments.split())) == REQUIRED | sent
+
+
+def test_node_may_lack_a_term_or_have_a_further_one(current: dict[str, Any]) -> None:
+    other = {name: value for name, value in current.items() if name != "onward"} | {"future": 1}
+    assert amend(other, "--days", "5") == amend(current, "--days", "5")
+    assert amend(other, "--onward")["onward"] is True
+
+
+def test_request_has_no_unused_terms(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(grant, "resolve_term", lambda _client, _kind, name: name)
+    arguments = ["a/b", "--field", "c", "--purpose", "d", "--legal-basis", "e"]
+    options = grant.grant_request.make_context("request", arguments).params
+    body = grant._build_request_body(Mock(), "a/b", options)
+    assert set(body) == REQUIRED | {"valid_for_ms", "limits"}
+    assert body["limits"] == {}
