@@ -1,11 +1,15 @@
-"""The steward's inbox: decisions, health warnings, outgoing requests and expiring grants."""
+"""The inbox. Stewards see their grants and health warnings, and delegates what needs a vote."""
 
 from functools import partial
 from typing import NamedTuple
 
 from anyio.from_thread import run_sync
 
+from common.terms.rules_versions import list_benefits
+from contracts.consortium import find_available_rules, get_active_departments, get_setting
+from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
+from contracts.membership import UpgradeRules
 from ledger.quotas import select_fairly
 from node.alarms import ALARMS
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
@@ -34,6 +38,37 @@ class InboxItem(NamedTuple):
 
 
 def _show_inbox(ctx: PageContext) -> PageResponse:
+    return _show_delegate_inbox(ctx) if ctx.token.role == "delegate" else _show_steward_inbox(ctx)
+
+
+def _show_delegate_inbox(ctx: PageContext) -> PageResponse:
+    """Count the proposals that await a vote, and describe the rules that nobody has proposed."""
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    with open_snapshot(ctx.department) as view:
+        proposals = [
+            proposal
+            for proposer in view.read_members()
+            for proposal in get_open_proposals(view, proposer, time_ms=now_ms)
+        ]
+        rules, available = get_setting(view, "rules"), find_available_rules(view)
+        may_vote = ctx.department.name in get_active_departments(view)
+    if not may_vote:
+        proposals, available = [], None
+    if available is not None and any(each.action == UpgradeRules(available) for each in proposals):
+        available = None
+    return ctx.render(
+        "inbox_delegate.html",
+        vote_count=sum(
+            all(ballot.department != ctx.department.name for ballot in each.ballots)
+            for each in proposals
+        ),
+        rules=rules,
+        available=available,
+        benefits=list_benefits(ctx.translator, available) if available else [],
+    )
+
+
+def _show_steward_inbox(ctx: PageContext) -> PageResponse:
     """List what awaits this department, what it awaits from others, and what expires soon."""
     own_department = ctx.department.name
     now_ms = ctx.department.node.ledger_clock.now_ms()
@@ -127,4 +162,4 @@ def _build_item(view: LedgerView, grant: Grant, awaited: NextAction) -> InboxIte
     return InboxItem(grant, awaited, find_last_message(view, grant))
 
 
-PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward",)),)
+PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward", "delegate")),)
