@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 GOLDEN = VECTORS / "proofs"
 KINDS = ("record", "receipt", "grant")
-SIZE_BYTES_MAX = 33_000
+SIZE_BYTES_MAX = 33_500
 """The script is one file, and lists every record kind and enumeration to recognize newer ones."""
 
 

@@ -209,6 +209,10 @@ def test_browser_knows_every_field(formats: list[type[Format]], tmp_path: Path) 
     declared = run_javascript(tmp_path, f"{imports} const result = globalThis.declared;")
     for start in re.findall(r'\b(?:fields|checkedArray|itemOf)\(\s*"([^"]+)"', source):
         assert any(start in names for names, _ in declared), f"declare `{start}` at the top level"
+    for names, defaults in declared:
+        assert not any(each for each in defaults if isinstance(each, list | bytes)), (
+            f"`isDefault` cannot compare a default of `{names}`"
+        )
     layouts = [
         (names.split(), [msgpack.packb(default).hex() for default in defaults])
         for names, defaults in declared
