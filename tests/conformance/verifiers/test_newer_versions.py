@@ -176,7 +176,9 @@ def prove_bundle_with_grant(change: Callable[[bytes], bytes]) -> bytes:
 
 def add_term(grant: bytes) -> bytes:
     values = msgpack.unpackb(grant)
-    values[grants.Grant.__struct_fields__.index("request")].append(30)
+    request = values[grants.Grant.__struct_fields__.index("request")]
+    omitted = inspect.type_info(grants.GrantRequest).fields[len(request) :]
+    request += [*(field.default for field in omitted), 30]
     return bytes(msgpack.packb(values))
 
 

@@ -1,9 +1,11 @@
 """Commands send only the terms that are used, because a node refuses those it does not know."""
 
+from copy import copy
 from datetime import UTC
 from typing import Any
 from unittest.mock import Mock
 
+import click
 import pytest
 
 from cli import grant
@@ -22,9 +24,13 @@ def current() -> dict[str, Any]:
     return view.model_dump(mode="json")
 
 
+def parse(command: click.Command, *arguments: str) -> dict[str, Any]:
+    # A command caches its help option, whose names it would otherwise inherit from its group.
+    return copy(command).make_context(command.name, list(arguments)).params
+
+
 def amend(current: dict[str, Any], *arguments: str) -> dict[str, Any]:
-    context = grant.grant_amend.make_context("amend", ["ab" * 32, *arguments])
-    return build_amendment(current, context.params, UTC)
+    return build_amendment(current, parse(grant.grant_amend, "ab" * 32, *arguments), UTC)
 
 
 @pytest.mark.parametrize(
@@ -52,7 +58,7 @@ def test_node_may_lack_a_term_or_have_a_further_one(current: dict[str, Any]) -> 
 def test_request_has_no_unused_terms(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(grant, "resolve_term", lambda _client, _kind, name: name)
     arguments = ["a/b", "--field", "c", "--purpose", "d", "--legal-basis", "e"]
-    options = grant.grant_request.make_context("request", arguments).params
+    options = parse(grant.grant_request, *arguments)
     body = grant._build_request_body(Mock(), "a/b", options)
     assert set(body) == REQUIRED | {"valid_for_ms", "limits"}
     assert body["limits"] == {}
