@@ -39,6 +39,18 @@ ReasonOption = click.option(
 )
 
 
+class UnknownInput(CommandError):
+    """The node does not know these members of a request body, as an earlier release may not."""
+
+    def __init__(self, text: str, names: frozenset[str]) -> None:
+        remedy = (
+            "If the name is spelled correctly, the node may run an earlier release than this "
+            "command. Leave out that option or member, or upgrade the node."
+        )
+        super().__init__(text, remedy, code="invalid-request")
+        self.names = names
+
+
 class Client:
     """Client for one node's HTTP API, authenticated with a bearer token.
 
@@ -243,6 +255,7 @@ def _drop_none(parameters: dict[str, Any]) -> dict[str, Any]:
 _UNREACHABLE_REMEDY = (
     "Is the node running? If it listens at another URL, pass --url or log in there."
 )
+_UNKNOWN_MEMBER = "Extra inputs are not permitted"
 _TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry the command."
 
 
@@ -281,6 +294,10 @@ def _response_error(response: httpx2.Response) -> CommandError:
         problem = response.json()
         code = problem.get("code", problem["type"].rpartition(":")[2])
         text = f"{code}: {problem['title']} ({problem['detail']})"
+        errors = problem.get("errors", ())
+        if errors and all(each["message"] == _UNKNOWN_MEMBER for each in errors):
+            names = frozenset(each["field"].removeprefix("body.") for each in errors)
+            return UnknownInput(text, names)
         return CommandError(text, problem["remedy"], code=code)
     except ValueError, KeyError, AttributeError:
         if response.status_code == 407:

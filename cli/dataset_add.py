@@ -2,14 +2,14 @@
 
 import secrets
 from collections.abc import Callable, Collection, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 
 import click
 
-from cli.client import Client, connect, node_options, parse_dataset_name
+from cli.client import Client, UnknownInput, connect, node_options, parse_dataset_name
 from cli.file_options import file_options, get_field, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
@@ -25,6 +25,7 @@ from contracts.catalogue import (
     FieldType,
     SourceField,
 )
+from contracts.consortium import RULES_SUPPORTED
 
 if TYPE_CHECKING:
     from cli.file_source import SourcePlan, TableSourcePlan
@@ -51,6 +52,11 @@ OFFER_TERMS = (
     "retention_ms",
 )
 """The entries of an offer that are not part of the dataset's description."""
+
+OLDER_NODE_REMEDY = (
+    "The node runs an earlier release than this command, and cannot enforce its safeguards for "
+    "files and services. Restart the node with this release, and run the command again."
+)
 
 _PATH = "/v1/datasets"
 
@@ -216,7 +222,7 @@ def publish_offer(
     """
     config = plan.config
     method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
-    write = partial(client.write, method, path)
+    write = partial(_send_offer, client, method, path)
     _check_offer(write, offer)
     full_name = f"{config.node.department}/{plan.name}"
     with output.previewing():
@@ -225,13 +231,30 @@ def publish_offer(
         raise click.Abort
     may_override = is_change and offer.get("service") is not None
     asker = prompter if may_override else None
-    for advice in _publish(client, plan, write, offer, asker, answered):
+    try:
+        warnings = _publish(client, plan, write, offer, asker, answered)
+    except CommandError as error:
+        with suppress(CommandError):
+            if is_older_node(client):
+                error.remedy = f"{OLDER_NODE_REMEDY} Otherwise: {error.remedy}"
+        raise
+    for advice in warnings:
         error_console.print(f"warning: {advice}", markup=False)
     output.result(
         {"dataset": full_name, "config": config.file, "offer": offer},
         lambda: console.print(f"{full_name} is published, and its source is in {config.file}"),
     )
     output.note(f"next: consumers request access; see `concordat grant request {full_name} --help`")
+
+
+def is_older_node(client: Client) -> bool:
+    """Return True if the node has announced older rules than this command supports."""
+    node_id = client.get("/v1/status")["node_id"]
+    return any(
+        node["node_id"] == node_id and node["rules"] < RULES_SUPPORTED
+        for department in client.get("/v1/consortium")["departments"]
+        for node in department["nodes"]
+    )
 
 
 def parse_own_dataset_name(client: Client, text: str) -> str:
@@ -360,6 +383,29 @@ def _check_every_row(plan: TableSourcePlan, fields: Sequence[SourceField]) -> No
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
             f"Correct the source, or pass {options or '--type FIELD=TYPE'}",
         )
+
+
+def _send_offer(
+    client: Client, method: str, path: str, offer: dict[str, Any], **options: Any
+) -> Any:
+    """Send an offer with the user's answers to the node's checks, and return the response."""
+    try:
+        return client.write(method, path, offer, **options)
+    except UnknownInput as error:
+        if not error.names <= {"not_resident_numbers", "accepted_warnings"}:
+            raise
+        body = {name: value for name, value in offer.items() if name not in error.names}
+    # A node of 0.5 takes no answers. It asks again, and can only waive all warnings at once.
+    result = client.write(
+        method, path, body, skip_source_check="accepted_warnings" in offer, **options
+    )
+    questions = tuple(
+        f"{name}: does it hold the resident number?"
+        for name in offer.get("not_resident_numbers", ())
+    )
+    return result | {
+        "warnings": [each for each in result["warnings"] if not each.startswith(questions)]
+    }
 
 
 def _check_offer(write: Callable[..., Any], offer: dict[str, Any]) -> list[str]:

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from cli.client import connect, node_options
-from cli.dataset_add import fetch_offer, parse_own_dataset_name
+from cli.dataset_add import OLDER_NODE_REMEDY, fetch_offer, is_older_node, parse_own_dataset_name
 from cli.file_options import config_option
 from cli.output import CommandError, Output, console, output_options
 from contracts.catalogue import SourceField
@@ -56,6 +56,8 @@ def dataset_record_layout(
                 f"{config.file} has no file as the source of {name}", "Only files have a layout."
             )
         settings = source.list_unrecorded_settings(fields)
+        if settings and is_older_node(client):
+            raise CommandError("the node would not know these settings", OLDER_NODE_REMEDY)
         for key, value in settings.items():
             change_setting(config.file, source.name, key, value)
     client.post(RELOAD_PATH)

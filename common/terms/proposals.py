@@ -6,6 +6,7 @@ from typing import Any
 
 from common.i18n import N_, Language
 from common.terms.rows import JsonDescriber, Row, compare
+from common.terms.rules_versions import list_benefits
 
 LABELS = {
     "department": N_("Department"),
@@ -77,7 +78,7 @@ def describe_retained_evidence(
 def list_action_rows(
     _: Language, action: Mapping[str, Any], consortium: Mapping[str, Any] | None
 ) -> list[Row]:
-    """Return every field of an action, with the values that it would replace.
+    """Return every field of an action, with the values that it would replace or the rules it adds.
 
     Args:
         action: As the HTTP API returns it.
@@ -92,7 +93,10 @@ def list_action_rows(
     describe = JsonDescriber(_, LABELS, formats).describe
     fields = {name: value for name, value in action.items() if name != "action"}
     replaced = _find_replaced(action, consortium) if consortium else {}
-    return compare(_, describe(fields), {_("Until now"): describe(fields | replaced)})
+    rows = compare(_, describe(fields), {_("Until now"): describe(fields | replaced)})
+    if action["action"] == "upgrade-rules" and not action["cancel"]:
+        rows += list_benefits(_, action["number"])
+    return rows
 
 
 def _find_replaced(action: Mapping[str, Any], consortium: Mapping[str, Any]) -> dict[str, Any]:

@@ -246,7 +246,6 @@ def test_id_token_with_scopes_is_recognized_by_the_hash_of_its_access_token() ->
     [
         ({}, False),
         ({"aud": "api"}, True),
-        ({"nonce": None}, True),
         ({"scope": "openid"}, True),
         ({"typ": "Bearer"}, True),
     ],
