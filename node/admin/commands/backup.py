@@ -113,7 +113,7 @@ def _print_backup(file: Path, contents: Backup) -> None:
 @config_option
 @handle_errors
 def backup_key(config_path: Path) -> None:
-    """Set the key that protects future backups and the sealed copies.
+    """Set the key that protects backups and sealed copies.
 
     Prompts for the recovery key, or another key from `age-keygen`, which is then needed to verify
     and restore the backups. It also opens the sealed copies of the access logs, which the running

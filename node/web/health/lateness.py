@@ -66,10 +66,6 @@ _REMEDIES = {
         "If another node of the department is down, start it. Otherwise tell the data protection "
         "officer. The next usage index states the loss on the ledger."
     ),
-    "no-key": LocalizedText("Run `concordat-node backup-key`, and enter the recovery key."),
-    "wrong-key": LocalizedText(
-        "Run `concordat-node backup-key`, and enter the recovery key that the lost node used."
-    ),
     "destruction": LocalizedText(
         "Fix the `usage-index` check first. Then search the node's log for `background task "
         "failed`, remove the cause, and restart the node."
@@ -177,7 +173,10 @@ class LatenessMonitor:
                     "`backup.key` is missing or unusable",
                     name=name,
                 )
-                yield HealthCheck("openings", "warning", text, _REMEDIES["no-key"])
+                remedy = LocalizedText(
+                    "Run `concordat-node backup-key`, and enter the recovery key."
+                )
+                yield HealthCheck("openings", "warning", text, remedy)
             if waiting := indexer.recovery.list_unsettled():
                 grants = filter(None, (get_grant(view, grant_id) for _, grant_id in waiting))
                 text = LocalizedText(
@@ -206,7 +205,11 @@ class LatenessMonitor:
                     count=count,
                     name=name,
                 )
-                yield HealthCheck("openings", "warning", text, _REMEDIES["wrong-key"])
+                remedy = LocalizedText(
+                    "Run `concordat-node backup-key`, and enter the recovery key that the lost "
+                    "node used."
+                )
+                yield HealthCheck("openings", "warning", text, remedy)
             elif count > published:
                 yield HealthCheck("openings", "warning", text, _REMEDIES["openings"])
             elif count:

@@ -12,8 +12,7 @@ from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.messages import CallRefused, HttpRequest
 from node.gateway.protocols.responses import find_subjects
 from node.gateway.protocols.subrequests import parse_subrequest
-from unit.node.gateway.protocols.datasets import JSON
-from unit.node.gateway.protocols.test_resident_numbers import (
+from unit.node.gateway.protocols.carriers import (
     ADA,
     BEN,
     CARRIERS,
@@ -23,6 +22,7 @@ from unit.node.gateway.protocols.test_resident_numbers import (
     SOAP,
     post,
 )
+from unit.node.gateway.protocols.datasets import JSON
 
 DOTTED = "####.##.###"
 SPELLINGS = (

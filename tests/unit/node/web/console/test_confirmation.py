@@ -83,6 +83,7 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
         proposal=proposal,
         summary="Admit Tourism",
         approves=True,
+        warnings=[],
         department=str,
         cancel_url="",
         action_rows=lambda action: list_action_rows(Translator("en"), action, None),
