@@ -135,15 +135,11 @@ class HeaderCopy(Format, frozen=True):
 
     Attributes:
         period: The retention period of the tag key.
-        root: The receipt's `subjects_root`.
         sealed: The only part of the copy.
-        key: None if the provider's node has no recovery key.
     """
 
     period: Natural
-    root: Hash
     sealed: Annotated[bytes, Meta(max_length=HEADER_COPY_BYTES_MAX)]
-    key: SealedKey | None
 
 
 class ReleaseHeader(Format, frozen=True):

@@ -5,7 +5,7 @@ All nodes of the department use the same key, so that a data subject has the sam
 serves a request. The private key leaves a node only for the department's other nodes, in vault
 backups, and sealed under the recovery key (`sealed_copies`):
 
-    generate ── store in the vault ── send to the other nodes ── record the public key ── use
+    generate ── store ── send to the other nodes ── record the public key ── deposit ── use
 
 1. A node that has missed a key fetches it from its siblings in the background, or on first use.
 2. A key is *lost* while every sibling denies having it, and no sealed copy arrives. If it is the
@@ -35,6 +35,7 @@ from ledger.types import Hash, Natural, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.gateway.exchange.batcher import ACTOR, TIMEOUT_S
+from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
 from node.gateway.exchange.sealed_copies.fetcher import CopyFetcher
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.subjects import TagKey
@@ -113,9 +114,16 @@ class TagKeys:
     """Manages the subject tag keys of the grants that one department provides."""
 
     def __init__(
-        self, *, node: Node, author: RecordSigner, vault: Vault, copies: CopyFetcher
+        self,
+        *,
+        node: Node,
+        author: RecordSigner,
+        vault: Vault,
+        copies: CopyFetcher,
+        depositor: CopyDepositor,
     ) -> None:
         self.copies = copies
+        self._depositor = depositor
         self._node = node
         self._author = author
         self._vault = vault
@@ -236,6 +244,7 @@ class TagKeys:
                 period = grant.tag_epochs[-1].period
                 seed = await self._load_current_seed(grant, public_key)
                 if seed is not None:
+                    await self._depositor.deposit_key(grant, epoch)
                     key = TagKey(grant_id, epoch, VrfKey(seed), period)
                     self._cache[grant_id] = key
                     return key

@@ -89,7 +89,7 @@ def set_up_tags(
     fetcher = CopyFetcher(node, vault, sealer)
     depositor = CopyDepositor(node, department, vault, sealer, fetcher)
     holder = CopyHolder(node, department, vault, config.path(config.node.spool))
-    tag_keys = TagKeys(node=node, author=signer, vault=vault, copies=fetcher)
+    tag_keys = TagKeys(node=node, author=signer, vault=vault, copies=fetcher, depositor=depositor)
     handlers = {
         TAG_KEY_METHOD: tag_keys.serve,
         DEPOSIT_METHOD: holder.serve_deposit,

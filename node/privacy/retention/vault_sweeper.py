@@ -34,7 +34,7 @@ from contracts.retention import (
 from contracts.state import WITHDRAWALS_LIST, View
 from ledger.store_keys import hash_key, list_item_key
 from node.errors import NodeError
-from node.gateway.exchange.sealed_copies.protocol import get_holder
+from node.gateway.exchange.sealed_copies.protocol import iter_holders
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.progress import Progress
 from node.privacy.consent.store import find_consent_end_ms, find_verified_ms, list_related_consents
@@ -111,7 +111,7 @@ class VaultSweeper:
         """Return when a period must be expired or, after that, destroyed. None under a hold."""
         expired_ms = None if grant is None else _get_expired_from_ms(view, grant, period)
         if grant is None or not self._is_party(grant):
-            if grant is not None and get_holder(view, grant) == self._department:
+            if grant is not None and self._department in iter_holders(view, grant):
                 return expired_ms  # sealed copies last as long as their receipts
             # It holds refused requests.
             default_ms = period_end_ms(view, period) + RETENTION_DEFAULT_MS + get_margin_ms(view)

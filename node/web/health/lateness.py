@@ -10,6 +10,7 @@
 4. Work is *late* once its delay exceeds `index-interval-ms` plus `MARGIN_MS`.
 """
 
+import time
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -49,6 +50,9 @@ INTERVAL_S = 60.0
 
 RECOVERY_INTERVAL_S = 5.0
 """Time between measurements while a restored node counts what it has lost."""
+
+DEPOSIT_OUTAGE_S = 600.0
+"""How long sealed copies may fail to reach their holder before that is a warning."""
 
 MARGIN_MS = 60_000
 """Allows for the jobs' polling, which matters only if the index interval is very short."""
@@ -175,6 +179,19 @@ class LatenessMonitor:
                 )
                 remedy = LocalizedText(
                     "Run `concordat-node backup-key`, and enter the recovery key."
+                )
+                yield HealthCheck("openings", "warning", text, remedy)
+            since_s = time.monotonic() - DEPOSIT_OUTAGE_S
+            failing = indexer.recovery.fetcher.client.failing_since_s
+            if holders := sorted(key for key, each in failing.items() if each <= since_s):
+                text = LocalizedText(
+                    "%(name)s cannot leave the sealed copies of its access logs with %(holders)s",
+                    name=name,
+                    holders=format_names(holders),
+                )
+                remedy = LocalizedText(
+                    "Ask their operators to start their nodes, or to free disk space. Until then, "
+                    "make backups often."
                 )
                 yield HealthCheck("openings", "warning", text, remedy)
             if waiting := indexer.recovery.list_unsettled():

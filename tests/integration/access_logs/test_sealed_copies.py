@@ -29,8 +29,9 @@ from node.gateway.exchange.consumer.balancer import Failover
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.external.bulk import StreamEntry
-from node.gateway.exchange.messages import SealedKey
+from node.gateway.exchange.messages import HeaderCopy, SealedKey
 from node.gateway.exchange.sealed_copies.depositor import CopyDepositor
+from node.gateway.exchange.sealed_copies.holder import CopyHolder
 from node.gateway.exchange.sealed_copies.protocol import (
     DEPOSIT_METHOD,
     FETCH_METHOD,
@@ -45,7 +46,9 @@ from node.privacy.usage_index.indexer import UsageIndexer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.department_rpc import call_node
+from node.replication.storage.scope_schedule import Scope
 from node.web.console import subject_sessions
+from node.web.health import lateness
 from node.web.health.lateness import LatenessMonitor
 
 pytestmark = pytest.mark.slow
@@ -240,14 +243,16 @@ def test_log_shows_a_copy_that_is_withheld_or_altered(tmp_path, monkeypatch, fau
 
 
 def test_exchange_in_flight_is_counted_and_is_no_gap(tmp_path, monkeypatch):
+    """It is the first under its grant, so only it has used that tag key."""
+
     async def scenario(city):
-        desk = city.nodes[DESK]
+        desk, other_id = city.nodes[DESK], await create_grant(city.pair)
         await city.look_up(ADA)
         await desk.consumer.acknowledger.flush(city.pair.receipts()[0].exchange_id)
         with monkeypatch.context() as patch:  # as if the release had never arrived
             patch.setattr(CopyDepositor, "deposit", AsyncMock(return_value=None))
             patch.setattr(Acknowledger, "acknowledge", lambda *_: None)
-            await city.look_up(BEN)
+            await city.look_up(BEN, other_id)
         await city.lose_vault(REGISTRY)
         log, _ = await read_log(city, CLEO)
         assert log.providers[0].interrupted.count == 1 and not log.recent.missing
@@ -273,24 +278,60 @@ def test_exchange_in_flight_is_counted_and_is_no_gap(tmp_path, monkeypatch):
     RestorablePair(tmp_path).run(scenario)
 
 
-def test_holder_gets_what_it_has_missed_or_lost(tmp_path):
+def test_holder_gets_what_it_has_missed_or_lost(tmp_path, monkeypatch):
     async def scenario(city):
         registry = city.nodes[REGISTRY]
         tax = city.nodes[TAX]
         external = await _set_up_sample_grant([registry, tax], "external", dataset="reported")
         await city.stop(TAX)
-        await report(registry, bytes.fromhex(external), ADA)
+        with monkeypatch.context() as patch:  # nor does the standby get anything
+            patch.setattr(CopyDepositor, "_send_now", AsyncMock())
+            await report(registry, bytes.fromhex(external), ADA)
         await city.look_up(ADA)
         await deposit_all(registry)
+        monkeypatch.setattr(lateness, "DEPOSIT_OUTAGE_S", 0)
+        [check] = await check_openings(registry)
+        assert "cannot leave" in check.text and TAX in check.text
         await city.start(TAX)
         await city.lose_vault(DESK)
         await deposit_all(registry)
+        assert await check_openings(registry) == []
 
         await city.lose_vault(REGISTRY)
         assert await city.publish_index() == 0
         assert [each["consumer"] for each in (await read_log(city, ADA))[1]] == [DESK, TAX]
 
     RestorablePair(tmp_path, others=(TAX,)).run(scenario)
+
+
+def test_report_survives_although_its_consumer_was_down(tmp_path):
+    async def scenario(city):
+        parties = [city.nodes[REGISTRY], city.nodes[TAX]]
+        external = await _set_up_sample_grant(parties, "external", dataset="reported")
+        await city.stop(TAX)
+        await report(city.nodes[REGISTRY], bytes.fromhex(external), ADA)
+        await city.lose_vault(REGISTRY)
+        log, [entry] = await read_log(city, ADA)
+        assert entry["consumer"] == TAX and not log.recent.missing
+
+    RestorablePair(tmp_path, others=(TAX,)).run(scenario)
+
+
+def test_stalling_holder_is_left_alone(tmp_path, monkeypatch):
+    load, requests = CopyHolder._load, []
+
+    def return_one_copy(holder, grant, request):
+        requests.extend(request.roots[:1])
+        return load(holder, grant, replace(request, roots=request.roots[:1]))
+
+    async def scenario(city):
+        for _ in range(3):
+            await city.look_up(ADA)
+        monkeypatch.setattr(CopyHolder, "_load", return_one_copy)
+        [check] = await check_openings(await city.lose_vault(REGISTRY))
+        assert len(requests) == 1 and "still fetching" in check.text
+
+    RestorablePair(tmp_path).run(scenario)
 
 
 def test_surviving_node_does_not_wait_for_its_lost_sibling(tmp_path, monkeypatch):
@@ -360,9 +401,19 @@ def test_holder_stores_only_what_a_certified_receipt_accounts_for(tmp_path, monk
         assert await call(borrowed) == "malformed-request"
         key = SealedKey(os.urandom(32), bytes(60))
         assert await call(Deposit(city.grant_id, ((1, key),))) == "epoch-mismatch"
-        assert await call(deposit(), holder=tax) == "not-the-consumer"
+        assert await call(deposit(), holder=registry) == "not-the-consumer"
         for request in (deposit(), Fetch(city.grant_id, 1)):
             assert await call(request, sender=tax) == "not-the-provider"
+
+        with monkeypatch.context() as patch:
+            period = desk.vault.entries.get_scope(receipt.exchange_id).period
+            for copy in (HeaderCopy(period, bytes(4_000)), HeaderCopy(period + 2, bytes(400))):
+                patch.setattr(CopyDepositor, "deposit", AsyncMock(return_value=copy))
+                await city.look_up(ADA)
+                root = city.pair.receipts()[-1].subjects_root
+                assert not desk.vault.sealed_copies.has_copy(
+                    Scope(city.grant_id, copy.period), root
+                )
 
         full = shutil.disk_usage(tmp_path)._replace(free=0)
         monkeypatch.setattr(spool.shutil, "disk_usage", lambda _: full)

@@ -105,6 +105,13 @@ class UpgradeConsortium(Cluster):
     def vote(self, **action: Any) -> None:
         pass_proposal(self, by=(BYSTANDER, PROVIDER, CONSUMER), **action)
 
+    def adopt_rules(self, newest: int) -> None:
+        """Vote for one rules version after another."""
+        for number in range(self.get_settings()["rules"] + 1, newest + 1):
+            self.vote(action="upgrade-rules", number=number)
+            wait_for(lambda n=number: self.get_settings(BYSTANDER)["rules"] == n, "the new rules")
+        self.catch_up()
+
     def get_settings(self, name: str = PROVIDER) -> dict[str, int]:
         return self[name].client("operator").get("/v1/consortium")["settings"]
 

@@ -70,8 +70,7 @@ def test_accesses_from_before_the_vote_survive_too(tmp_path_factory):
         for name in (PROVIDER, SECOND_PROVIDER, BYSTANDER, CONSUMER, SECOND_CONSUMER):
             city.restart(name, new, diagnosis="certified")
             load.wait_for_more(3)
-        city.vote(action="upgrade-rules", number=2)
-        wait_for(lambda: city.get_settings()["rules"] == 2, "the new rules")
+        city.adopt_rules(2)
         logs = [city[name].folder / "node.log" for name in (PROVIDER, SECOND_PROVIDER)]
         wait_for(
             lambda: all("sealed copies are complete" in each.read_text() for each in logs),

@@ -19,7 +19,6 @@ from support import trial_release
 from support.interop_tools import PYTHONS
 from support.requirements import needs_tool
 from support.reverse_proxy import Proxy, run_haproxy
-from support.write_load import wait_for
 
 from cli.output import CommandError
 from system.upgrade.consortium import (
@@ -169,8 +168,7 @@ def rolled_over(founded: Upgrade) -> Upgrade:
 def voted(rolled_over: Upgrade) -> Upgrade:
     """Adopt the new rules, use every addition, and save the proofs."""
     upgrade, consortium = rolled_over, rolled_over.consortium
-    consortium.vote(action="upgrade-rules", number=trial_release.RULES)
-    wait_for(lambda: consortium.get_settings()["rules"] == trial_release.RULES, "the new rules")
+    consortium.adopt_rules(trial_release.RULES)
     with run_application(upgrade.new, upgrade.balancer, consortium.genesis) as application:
         for name, terms in NEW_TERMS.items():
             upgrade.grant_ids[name] = consortium.grant(**terms)

@@ -25,12 +25,14 @@ from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
     ExchangeRequest,
+    Receipt,
     build_acknowledgement,
     commitment,
     derive_exchange_id,
     encode_actor,
 )
 from contracts.grants import Grant, find_grant_refusal, find_retirement_refusal, get_grant
+from contracts.ledger_reader import read_item
 from contracts.periods import period_of
 from contracts.refusals import Refusal
 from contracts.services import encode_call
@@ -63,7 +65,9 @@ from node.gateway.exchange.consumer.release_fetcher import (
     ReleaseFetcher,
 )
 from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
+from node.gateway.exchange.messages import ReleaseHeader
 from node.gateway.exchange.request_query import parse_request_query
+from node.gateway.exchange.sealed_copies.sealing import fits_receipt
 from node.gateway.exchange.span_attributes import describe_grant
 from node.gateway.exchange.spool import Spool, SpooledResult, SpoolFull
 from node.gateway.exchange.vault import Vault
@@ -390,10 +394,8 @@ class Consumer:
         kind, request, result = attempt.kind, attempt.request, attempt.transfer.result
         header = await self._fetcher.fetch(attempt)
         entry.record_release(header, head=kind.get_encoded_head(result))
-        writes = [self._store_entry(request, entry, period)]
-        if (copy := header.copy) is not None and self._is_key_period(request, copy.period, period):
-            copies = self._vault.sealed_copies
-            writes.append(copies.put_from_header(request.grant_id, attempt.node_id, copy))
+        stored = self._store_entry(request, entry, period)
+        copied = self._store_copy(kind.grant, header, period)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
         receipt, location = await self._verifier.verify(
             request,
@@ -403,8 +405,8 @@ class Consumer:
             hashes=kind.get_receipt_hashes(header),
             timeout_s=kind.timeout_s,
         )
-        for write in writes:
-            await write
+        await stored
+        await (copied or stored)
         content = await kind.verify_content(Release(request, header, receipt, result))
         self.balancer.record_response(attempt.node_id, kind.grant, content.status)
         acknowledgement = build_acknowledgement(
@@ -428,12 +430,21 @@ class Consumer:
             result=result,
         )
 
-    def _is_key_period(self, request: ExchangeRequest, claimed: int, current: int) -> bool:
-        """Keep a provider from choosing a scope that expires late, or a new one each time."""
-        if abs(claimed - current) <= 1:  # this node may not have the key's record yet
-            return True
-        grant = get_grant(self._node.executed_view(), request.grant_id)
-        return grant is not None and any(each.period == claimed for each in grant.tag_epochs)
+    def _store_copy(
+        self, grant: Grant, header: ReleaseHeader, period: int
+    ) -> asyncio.Future[None] | None:
+        """Store a header's sealed copy if its receipt, which is verified next, accounts for it."""
+        copy, receipt = header.copy, read_item(header.item)
+        if copy is None or not isinstance(receipt, Receipt):
+            return None
+        # The key's record may be newer than `grant`. Any other scope could expire late.
+        is_current = abs(copy.period - period) <= 1
+        if not is_current and all(each.period != copy.period for each in grant.tag_epochs):
+            return None
+        if not fits_receipt(receipt, len(grant.request.revealed_fields), 0, copy.sealed):
+            return None
+        scope = Scope(grant.grant_id, copy.period)
+        return self._vault.sealed_copies.put_copy(scope, receipt.subjects_root, copy.sealed)
 
     def _store_entry(
         self, request: ExchangeRequest, entry: ConsumerEntry, period: int

@@ -196,8 +196,7 @@ class SubjectCensus:
 
     def _locate_period(self, grant: Grant, period: int) -> GrantPeriod:
         """Return where the receipts under a period's keys start. They can precede the period."""
-        first_epoch = grant.subjects_epoch - len(grant.tag_epochs) + 1
-        numbered = enumerate(grant.tag_epochs, first_epoch)
+        numbered = zip(grant.unexpired_epochs, grant.tag_epochs, strict=True)
         epochs = tuple(epoch for epoch, state in numbered if state.period == period)
         periods = get_grant_periods(self._node.view(), grant.grant_id)
         starts = [each.first_line for each in periods if set(each.epochs) & set(epochs)]

@@ -1,17 +1,18 @@
 """Leaves a provider's sealed copies with their holders.
 
-1. A consumer gets its copy in the release header, and stores it before its application has the
+1. A tag key is sent before its first use, and again whenever the recovery key changes.
+2. A consumer gets its copy in the release header, and stores it before its application has the
    response. That costs no call and no fsync.
-2. Other copies are sent before the provider responds: those of refusals, writes, large results and
-   reports, and all whose holder is not the consumer. A holder that is down delays nothing.
-3. In the background, each certified receipt is offered to its holder once, and a missing copy is
+3. Other copies are sent before the provider responds: those of refusals, writes, large results and
+   reports, and all whose holder is not the consumer. If the holder is down, its standby gets them.
+4. In the background, each certified receipt is offered to its holder once, and a missing copy is
    sent. This starts again when one of the vaults that it relied on is replaced or restored.
-4. The tag keys are sent again after each start, and whenever the recovery key changes.
 """
 
 import asyncio
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import batched, islice
 from typing import Literal
 
@@ -42,8 +43,8 @@ from node.gateway.exchange.sealed_copies.protocol import (
     CopyPart,
     Deposit,
     DepositResponse,
-    call_holder,
     get_holder,
+    iter_holders,
 )
 from node.gateway.exchange.sealed_copies.sealer import Sealer, TaggedReceipt
 from node.gateway.exchange.sealed_copies.sealing import PART_BYTES
@@ -115,17 +116,27 @@ class CopyDepositor:
                 parts = self._seal(grant, receipts)
             else:
                 parts = await in_thread(self._seal, grant, receipts)
-            keys = self._seal_keys(grant, {each.tags.epoch for each in receipts})
         except Unavailable:  # the vault raises its own alarm
             return None
         is_small = len(parts) == 1 and len(parts[0].sealed) <= HEADER_COPY_BYTES_MAX
         if period is not None and is_small and holder == grant.consumer:
-            key = keys[0][1] if keys else None
-            return HeaderCopy(period, parts[0].root, parts[0].sealed, key)
-        for node_id in list_serving_nodes(self._node.executed_view(), holder):
-            if await self._send(node_id, holder, grant, keys, parts):
-                break
+            return HeaderCopy(period, parts[0].sealed)
+        await self._send_now(grant, (), parts)
         return None
+
+    async def deposit_key(self, grant: Grant, epoch: int) -> None:
+        """Send a recorded tag key, or leave it to the background if that fails."""
+        if self._node.rules >= RULES_MIN:
+            with suppress(Unavailable):
+                await self._send_now(grant, self._seal_keys(grant, [epoch]), ())
+
+    async def _send_now(self, grant: Grant, keys: _Keys, parts: Sequence[CopyPart]) -> None:
+        """Send to the first node of the holder or its standby that stores everything."""
+        view = self._node.view()
+        for holder in iter_holders(view, grant):
+            for node_id in list_serving_nodes(view, holder):
+                if await self._send(node_id, holder, grant, keys, parts):
+                    return
 
     def _get_holder(self, grant: Grant) -> str | None:
         if (cached := self._holders.get(grant.grant_id)) is None:
@@ -141,7 +152,7 @@ class CopyDepositor:
             for number, sealed in reversed(list(enumerate(self._sealer.seal(grant, each))))
         ]
 
-    def _seal_keys(self, grant: Grant, epochs: set[int] | range) -> _Keys:
+    def _seal_keys(self, grant: Grant, epochs: Iterable[int]) -> _Keys:
         keys = ((epoch, self._sealer.seal_key(grant, epoch)) for epoch in epochs)
         return tuple((epoch, key) for epoch, key in keys if key is not None)
 
@@ -154,7 +165,7 @@ class CopyDepositor:
         return True
 
     async def _call(self, node_id: bytes, holder: str, request: Deposit) -> DepositResponse | None:
-        return await call_holder(self._node, node_id, holder, request, DEPOSIT_RESPONSE)
+        return await self._fetcher.client.call(node_id, holder, request, DEPOSIT_RESPONSE)
 
     # The background.
 
@@ -171,21 +182,28 @@ class CopyDepositor:
         by_holder = await in_thread(self._list_grants)
         if node.events.certified_height < node.events.height:  # only certified receipts get copies
             await anext(node.events.heights(node.events.height - 1, certified=True), None)
-        outcomes: set[_Outcome] = set()
-        try:
-            for holder, grants in by_holder.items():
-                probe = Deposit(grants[0].grant_id)
-                node_ids = list_serving_nodes(node.view(), holder)
-                responses = {each: await self._call(each, holder, probe) for each in node_ids}
-                vaults = {key: each.generation if each else None for key, each in responses.items()}
-                for grant in grants:
-                    outcomes.add(await self._update(holder, vaults, grant))
-        except Unavailable:  # the vault raises its own alarm
-            outcomes.add("failed")
-        was_complete, self._is_complete = self._is_complete, outcomes <= {"done"}
-        if self._is_complete and outcomes and not was_complete:
+        outcomes = {name: await self._update_holder(name, each) for name, each in by_holder.items()}
+        client, now_s = self._fetcher.client, time.monotonic()
+        client.failing_since_s = {
+            holder: client.failing_since_s.get(holder, now_s)
+            for holder, each in outcomes.items()
+            if "failed" in each
+        }
+        was_complete = self._is_complete
+        self._is_complete = bool(outcomes) and all(each == {"done"} for each in outcomes.values())
+        if self._is_complete and not was_complete:
             log.info("sealed copies are complete", department=self._department)
-        return 0.0 if "more" in outcomes else None
+        return 0.0 if any("more" in each for each in outcomes.values()) else None
+
+    async def _update_holder(self, holder: str, grants: Sequence[Grant]) -> set[_Outcome]:
+        probe, vaults = Deposit(grants[0].grant_id), {}
+        for node_id in list_serving_nodes(self._node.view(), holder):
+            response = await self._call(node_id, holder, probe)
+            vaults[node_id] = response.generation if response else None
+        try:
+            return {await self._update(holder, vaults, grant) for grant in grants}
+        except Unavailable:  # the vault raises its own alarm
+            return {"failed"}
 
     def _list_grants(self) -> dict[str, list[Grant]]:
         """Return the grants with unexpired tags, by holder. Blocking."""
@@ -213,7 +231,7 @@ class CopyDepositor:
         saved = cursor = self._vault.sealed_copies.get_cursor(node.ledger_id, grant_id)
         # A sibling that has left may not have sent its copies.
         siblings = tuple(sorted(list_serving_nodes(node.view(), self._department)))
-        if cursor.siblings != siblings or any(
+        if is_outdated := cursor.siblings != siblings or any(
             node_id not in vaults or vaults[node_id] not in (None, generation)
             for node_id, generation in cursor.vaults
         ):
@@ -226,14 +244,18 @@ class CopyDepositor:
             cursor = DepositCursor(position, relied_on, siblings)
         if cursor != saved:
             await self._vault.sealed_copies.put_cursor(node.ledger_id, grant_id, cursor)
-        return "more" if cursor.position[0] < grant.receipts.count else "done"
+        if cursor.position[0] >= grant.receipts.count:
+            return "done"
+        return (
+            "failed" if is_outdated and saved.vaults else "more"
+        )  # or a holder could keep it busy
 
     async def _update_keys(self, holder: str, vaults: dict[bytes, bytes], grant: Grant) -> bool:
         """Send a grant's keys to each node that may lack them. Return False if none has them."""
         state = (vaults, self._sealer.fingerprint, grant.subjects_epoch)
         if self._sent_keys.get(grant.grant_id) == state:
             return True
-        epochs = _list_epochs(grant)
+        epochs = grant.unexpired_epochs
         has_all = all([await self._fetcher.fetch_key(grant, epoch) for epoch in epochs])
         keys = await in_thread(self._seal_keys, grant, epochs)
         sent = [await self._send(each, holder, grant, keys, ()) for each in vaults]
@@ -248,7 +270,7 @@ class CopyDepositor:
         periods = get_grant_periods(self._node.view(), grant.grant_id)
         first_line = periods[0].first_line if periods else grant.receipts.count
         position = max(position, (first_line, 0))
-        used = GrantPeriod(0, first_line, tuple(_list_epochs(grant)))
+        used = GrantPeriod(0, first_line, tuple(grant.unexpired_epochs))
         ledger, start = self._node.store.get, GrantProgress(*position)
         receipts, subjects = [], 0
         for pending, reached in islice(
@@ -293,22 +315,17 @@ class CopyDepositor:
                 )
 
 
-def _list_epochs(grant: Grant) -> range:
-    return range(grant.subjects_epoch - len(grant.tag_epochs) + 1, grant.subjects_epoch + 1)
-
-
 def _split_deposit(grant_id: bytes, keys: _Keys, parts: Sequence[CopyPart]) -> Iterator[Deposit]:
-    """Yield requests of limited size. The last keys travel with the first parts."""
-    *earlier, last = list(batched(keys, _KEYS_MAX, strict=False)) or [()]
-    for each in earlier:
+    """Yield requests of limited size."""
+    for each in batched(keys, _KEYS_MAX, strict=False):
         yield Deposit(grant_id, each)
     batch: list[CopyPart] = []
     size_bytes = 0
     for part in parts:
         size_bytes += len(part.sealed) + _PART_OVERHEAD_BYTES
         if batch and size_bytes > PART_BYTES:
-            yield Deposit(grant_id, last, tuple(batch))
-            last, batch, size_bytes = (), [], len(part.sealed)
+            yield Deposit(grant_id, parts=tuple(batch))
+            batch, size_bytes = [], len(part.sealed)
         batch.append(part)
-    if last or batch:
-        yield Deposit(grant_id, last, tuple(batch))
+    if batch:
+        yield Deposit(grant_id, parts=tuple(batch))

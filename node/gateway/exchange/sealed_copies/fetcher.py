@@ -12,18 +12,19 @@ from cachetools import TTLCache
 from contracts.consortium import get_active_departments, get_member, list_serving_nodes
 from contracts.grants import Grant, get_subject_tag_key
 from contracts.usage_index_proofs import PendingReceipt, get_matching_tags
+from node.gateway.exchange.sealed_copies.client import HolderClient
 from node.gateway.exchange.sealed_copies.protocol import (
     FETCH_RESPONSE,
+    RESPONSE_TARGET_BYTES,
     RULES_MIN,
     Fetch,
-    call_holder,
+    find_scope,
     get_holder,
 )
 from node.gateway.exchange.sealed_copies.sealer import Sealer
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.exchange_tags import ExchangeTags
 from node.replication.runtime.node import Node
-from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
 
 MISSES_MAX = 16_384
@@ -47,6 +48,7 @@ class CopyFetcher:
         self._node = node
         self._vault = vault
         self.sealer = sealer
+        self.client = HolderClient(node)
         self._misses: TTLCache[tuple[bytes, bytes], bool] = TTLCache(MISSES_MAX, RETRY_S)
         self._mismatched: dict[bytes, bytes] = {}  # by public key: the fingerprint that failed
 
@@ -66,9 +68,9 @@ class CopyFetcher:
         Returns:
             Whether the vault now has it, or None if a node of the holder may have it but is silent.
         """
-        state = grant.get_tag_epoch(epoch)
+        scope = find_scope(grant, epoch)
         public_key = get_subject_tag_key(self._node.executed_view(), grant.grant_id, epoch)
-        if state is None or public_key is None:
+        if scope is None or public_key is None:
             return False
         if self._vault.subjects.get_tag_key(public_key) is not None:
             return True
@@ -79,11 +81,10 @@ class CopyFetcher:
             return False
         for department, node_id, is_holder in self._iter_nodes(grant):
             request = Fetch(grant.grant_id, epoch)
-            response = await call_holder(self._node, node_id, department, request, FETCH_RESPONSE)
+            response = await self.client.call(node_id, department, request, FETCH_RESPONSE)
             is_settled &= response is not None or not is_holder
             for key in response.keys if response else ():
                 if key.public_key == public_key and (seed := self.sealer.unseal_key(key)):
-                    scope = Scope(grant.grant_id, state.period)
                     await self._vault.subjects.put_tag_key(public_key, seed, scope=scope)
                     return True
                 is_mismatched = True
@@ -109,14 +110,15 @@ class CopyFetcher:
             while missing:
                 roots = tuple(each.receipt.subjects_root for each in missing)
                 request = Fetch(grant.grant_id, epoch, roots)
-                response = await call_holder(
-                    self._node, node_id, department, request, FETCH_RESPONSE
-                )
+                response = await self.client.call(node_id, department, request, FETCH_RESPONSE)
                 if response is None or not response.copies:
                     is_settled &= not is_holder
                     break
                 found |= await in_thread(self._unseal, grant, missing, response.copies)
                 missing = missing[len(response.copies) :]
+                size_bytes = sum(len(part) for parts in response.copies for part in parts)
+                if missing and size_bytes <= RESPONSE_TARGET_BYTES:  # it is stalling
+                    self.client.pause(node_id)
         return FetchedTags(found, is_settled or len(found) == len(receipts))
 
     def _unseal(

@@ -4,8 +4,9 @@ A provider cannot fill the disk. It gets room for one key per tag epoch and node
 per certified receipt, of the size that the receipt implies. The disk's reserve is never used.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 
 from contracts.consortium import may_act_for
@@ -17,30 +18,26 @@ from ledger.types import NodeId
 from node.errors import Unavailable, describe_unavailable
 from node.gateway.exchange.receipt_lookup import read_items, wait_until_certified
 from node.gateway.exchange.sealed_copies.protocol import (
+    CATCH_UP_S,
     DEPOSIT,
     FETCH,
     RESPONSE_TARGET_BYTES,
-    CopyPart,
     Deposit,
     DepositResponse,
     Fetch,
     FetchResponse,
-    get_holder,
+    find_scope,
+    iter_holders,
 )
 from node.gateway.exchange.sealed_copies.sealing import (
-    OVERHEAD_BYTES,
     PART_BYTES,
-    get_copy_bytes_max,
+    fits_receipt,
 )
 from node.gateway.exchange.spool import check_free_space
 from node.gateway.exchange.vault import Vault
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
-from node.replication.storage.scope_schedule import Scope
 from node.system.threads import in_thread
-
-CATCH_UP_S = 2.0
-"""How long a holder waits for the record of a receipt that the provider has seen certified."""
 
 
 class CopyHolder:
@@ -67,8 +64,10 @@ class CopyHolder:
                 if location is None:
                     raise RpcError("not-certified", "this node does not have the receipt")
                 leaves[record_id] = location.leaf_index
+            if deposit.keys:
+                await self._wait_for_epoch(deposit.grant_id, max(each for each, _ in deposit.keys))
             grant = self._authorize(sender, deposit.grant_id)
-            if get_holder(self._node.executed_view(), grant) != self._department:
+            if self._department not in iter_holders(self._node.executed_view(), grant):
                 raise RpcError("not-the-consumer", "another department holds this grant's copies")
             await self._vault.ready()
             response = await in_thread(self._store, sender, grant, deposit, leaves)
@@ -85,6 +84,14 @@ class CopyHolder:
         for start in range(0, len(encoded), PART_BYTES):
             yield encoded[start : start + PART_BYTES]
 
+    async def _wait_for_epoch(self, grant_id: bytes, epoch: int) -> None:
+        heights = self._node.events.heights(-1, certified=True)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S), aclosing(heights):
+                async for _ in heights:
+                    if get_subject_tag_key(self._node.view(), grant_id, epoch):
+                        return
+
     def _authorize(self, sender: bytes, grant_id: bytes) -> Grant:
         view = self._node.executed_view()
         grant = get_grant(view, grant_id)
@@ -99,7 +106,7 @@ class CopyHolder:
         changes: dict[bytes, bytes] = {}
         outdated: list[bytes] = []
         for epoch, key in deposit.keys:
-            scope = _find_scope(grant, epoch)
+            scope = find_scope(grant, epoch)
             if scope is None or get_subject_tag_key(view, grant.grant_id, epoch) != key.public_key:
                 raise RpcError("epoch-mismatch", "this node does not have that key on its ledger")
             changes |= self._copies.prepare_key(scope, sender, key)
@@ -108,7 +115,7 @@ class CopyHolder:
                 scope, key.public_key, lambda each: not may_act_for(view, NodeId(each), provider)
             )
         receipts = {
-            (record_id, item.subjects_root): (item, _find_scope(grant, line.subjects_epoch))
+            (record_id, item.subjects_root): (item, find_scope(grant, line.subjects_epoch))
             for record_id, leaf in leaves.items()
             for line, item in read_items(
                 self._node, leaf, kind="exchange.receipts", department=provider
@@ -119,7 +126,11 @@ class CopyHolder:
         field_count = len(grant.lifetime_terms.revealed_fields)
         for part in deposit.parts:
             receipt, scope = receipts.get((part.receipt_record, part.root), (None, None))
-            if receipt is None or scope is None or not _fits(part, receipt, field_count):
+            if (
+                receipt is None
+                or scope is None
+                or not fits_receipt(receipt, field_count, part.number, part.sealed)
+            ):
                 raise RpcError("malformed-request", "no unexpired receipt accounts for this copy")
             changes |= self._copies.prepare_part(scope, part.root, part.number, part.sealed)
         if changes or outdated:
@@ -128,12 +139,12 @@ class CopyHolder:
         wanted = tuple(
             root
             for epoch, root in deposit.offered
-            if (scope := _find_scope(grant, epoch)) and not self._copies.has_copy(scope, root)
+            if (scope := find_scope(grant, epoch)) and not self._copies.has_copy(scope, root)
         )
         return DepositResponse(self._vault.restore_state.get_generation(), wanted)
 
     def _load(self, grant: Grant, request: Fetch) -> FetchResponse:
-        scope = _find_scope(grant, request.epoch)
+        scope = find_scope(grant, request.epoch)
         public_key = get_subject_tag_key(self._node.view(), grant.grant_id, request.epoch)
         if scope is None or public_key is None:
             raise RpcError("epoch-mismatch", "this node does not have that key on its ledger")
@@ -144,16 +155,6 @@ class CopyHolder:
             if size_bytes > RESPONSE_TARGET_BYTES:
                 break
         return FetchResponse(self._copies.list_keys(scope, public_key), tuple(copies))
-
-
-def _find_scope(grant: Grant, epoch: int) -> Scope | None:
-    state = grant.get_tag_epoch(epoch)
-    return None if state is None else Scope(grant.grant_id, state.period)
-
-
-def _fits(part: CopyPart, receipt: Receipt, field_count: int) -> bool:
-    room_bytes = get_copy_bytes_max(receipt, field_count) - part.number * PART_BYTES
-    return room_bytes > 0 and len(part.sealed) <= min(room_bytes, PART_BYTES) + OVERHEAD_BYTES
 
 
 @contextmanager

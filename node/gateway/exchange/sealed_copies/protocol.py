@@ -3,6 +3,7 @@
 A copy is named by its receipt's `subjects_root`, because two receipts can have one exchange id.
 """
 
+from collections.abc import Iterator
 from hashlib import sha256
 from typing import Annotated
 
@@ -12,19 +13,20 @@ from contracts.consortium import get_serving_department, is_retired
 from contracts.grants import Grant
 from contracts.state import View
 from contracts.usage_index import get_recounters
-from ledger.codec import Decoder, Format, encode_for_peer
-from ledger.errors import Malformed
+from ledger.codec import Decoder, Format
 from ledger.types import Hash, Natural
 from node.gateway.exchange.messages import SealedKey
 from node.gateway.exchange.sealed_copies.sealing import OVERHEAD_BYTES, PART_BYTES, PARTS_MAX
 from node.replication.peers.frames import REQUEST_BYTES_MAX
-from node.replication.runtime.department_rpc import call_node
-from node.replication.runtime.node import Node
+from node.replication.storage.scope_schedule import Scope
 
 RULES_MIN = 2
 """The rules version from which nodes exchange sealed copies."""
 
 DEPOSIT_METHOD, FETCH_METHOD = "deposit-copies", "fetch-copies"
+
+CATCH_UP_S = 2.0
+"""How long a holder waits for a record that the provider has seen certified."""
 
 NAMES_MAX = 1_000
 """Maximum number of receipts that one request asks about."""
@@ -32,7 +34,7 @@ NAMES_MAX = 1_000
 RESPONSE_TARGET_BYTES = 512 * 1024
 """A response ends once its copies exceed this size."""
 
-_RESPONSE_BYTES_MAX = 2 * RESPONSE_TARGET_BYTES + PARTS_MAX * (PART_BYTES + 2 * OVERHEAD_BYTES)
+RESPONSE_BYTES_MAX = 2 * RESPONSE_TARGET_BYTES + PARTS_MAX * (PART_BYTES + 2 * OVERHEAD_BYTES)
 
 
 class CopyPart(Format, frozen=True):
@@ -104,33 +106,30 @@ DEPOSIT = Decoder[Deposit](Deposit, what="deposit", bytes_max=REQUEST_BYTES_MAX)
 FETCH = Decoder[Fetch](Fetch, what="request for copies", bytes_max=REQUEST_BYTES_MAX)
 DEPOSIT_RESPONSE = Decoder[DepositResponse](DepositResponse, what="response", bytes_max=64 * 1024)
 FETCH_RESPONSE = Decoder[FetchResponse](
-    FetchResponse, what="sealed copies", bytes_max=_RESPONSE_BYTES_MAX
+    FetchResponse, what="sealed copies", bytes_max=RESPONSE_BYTES_MAX
 )
 
 
 def get_holder(view: View, grant: Grant) -> str | None:
-    """Return the department that holds a grant's copies, or None if no other has a node.
+    """Return the department that holds a grant's copies, or None if no other has a node."""
+    return next(iter_holders(view, grant), None)
 
-    That is the consumer, unless it has left, or shares its nodes with the provider.
+
+def iter_holders(view: View, grant: Grant) -> Iterator[str]:
+    """Yield a grant's holder, and then its standby, as far as there are any.
+
+    The holder is the consumer, unless that has left, or shares its nodes with the provider.
     """
-    provider, consumer = grant.request.provider, grant.consumer
-    is_apart = get_serving_department(view, provider) != get_serving_department(view, consumer)
-    if is_apart and not is_retired(view, consumer):
-        return consumer
-    return next(iter(get_recounters(view, provider, sha256(provider.encode()).digest())), None)
+    provider, consumer, count = grant.request.provider, grant.consumer, 2
+    host = get_serving_department(view, consumer)
+    if host != get_serving_department(view, provider) and not is_retired(view, consumer):
+        count -= 1
+        yield consumer
+    others = get_recounters(view, provider, sha256(provider.encode()).digest())
+    yield from [each for each in others if each != host][:count]
 
 
-async def call_holder[Response](
-    node: Node, node_id: bytes, holder: str, request: Deposit | Fetch, decoder: Decoder[Response]
-) -> Response | None:
-    """Return a node's response, or None if it is down, refuses or responds with nonsense."""
-    assert node.network is not None, "a running node has a network"
-    if not node.network.is_responsive(node_id):
-        return None
-    method = DEPOSIT_METHOD if isinstance(request, Deposit) else FETCH_METHOD
-    body = encode_for_peer(request, node.rules)
-    response = await call_node(node, node_id, holder, method, body, bytes_max=_RESPONSE_BYTES_MAX)
-    try:
-        return decoder.decode(response) if isinstance(response, bytes) else None
-    except Malformed:
-        return None
+def find_scope(grant: Grant, epoch: int) -> Scope | None:
+    """Return the scope of a tag key and its copies, or None if it has expired or is unknown."""
+    state = grant.get_tag_epoch(epoch)
+    return None if state is None else Scope(grant.grant_id, state.period)

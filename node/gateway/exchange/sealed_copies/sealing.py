@@ -30,7 +30,7 @@ OVERHEAD_BYTES = 28
 """What encryption adds to a part or a key."""
 
 PARTS_MAX = 64
-"""Maximum number of parts: enough for 200,000 persons. A larger receipt gets no copy."""
+"""Maximum number of parts: enough for at least 50,000 persons. A larger receipt gets no copy."""
 
 EXTRA_FIELDS_MAX = 32
 """A holder allows for this many names in the head, which are subject and change fields."""
@@ -46,9 +46,11 @@ def create_cipher(secret: bytes) -> Cipher:
     return Cipher(key, ("a sealed copy was altered, or sealed under another key", ""))
 
 
-def get_copy_bytes_max(receipt: Receipt, field_count: int) -> int:
-    """Return how much content a receipt accounts for, under a grant with this many fields."""
-    return _HEAD_BYTES_MAX + receipt.subjects * _get_slot_bytes(field_count + EXTRA_FIELDS_MAX)
+def fits_receipt(receipt: Receipt, field_count: int, number: int, sealed: bytes) -> bool:
+    """Return True if a receipt accounts for a part, under a grant with this many fields."""
+    slots_bytes = receipt.subjects * _get_slot_bytes(field_count + EXTRA_FIELDS_MAX)
+    room_bytes = _HEAD_BYTES_MAX + slots_bytes - number * PART_BYTES
+    return room_bytes > 0 and len(sealed) <= min(room_bytes, PART_BYTES) + OVERHEAD_BYTES
 
 
 def _get_slot_bytes(field_count: int) -> int:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from ledger.codec import encode
-from node.gateway.exchange.messages import HeaderCopy, SealedKey
+from node.gateway.exchange.messages import SealedKey
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.storage.scope_schedule import Scope
 
@@ -40,15 +40,9 @@ class SealedCopyStore:
         self._storage = storage
         self._scoped = storage.scoped
 
-    def put_from_header(
-        self, grant_id: bytes, node_id: bytes, copy: HeaderCopy
-    ) -> asyncio.Future[None]:
-        """Store the copy that a provider's node has sent with a release."""
-        scope = Scope(grant_id, copy.period)
-        puts = self.prepare_part(scope, copy.root, 0, copy.sealed)
-        if copy.key is not None:
-            puts |= self.prepare_key(scope, node_id, copy.key)
-        return self._storage.writer.write(puts)
+    def put_copy(self, scope: Scope, root: bytes, sealed: bytes) -> asyncio.Future[None]:
+        """Store a copy that has only one part."""
+        return self._storage.writer.write(self.prepare_part(scope, root, 0, sealed))
 
     def prepare_part(
         self, scope: Scope, root: bytes, number: int, sealed: bytes

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 from contracts.exchanges import Receipt, group_tags
 from contracts.usage_index_proofs import OpenedTags
 from node.gateway.exchange.sealed_copies.sealing import (
-    OVERHEAD_BYTES,
     create_cipher,
-    get_copy_bytes_max,
+    fits_receipt,
     seal_tags,
     unseal_tags,
 )
@@ -56,6 +55,5 @@ def test_holder_has_room_for_the_largest_copy():
     for subjects in (10, 100_000):
         receipt = build_receipt(subjects)
         parts = seal(receipt, fields=fields)
-        size_bytes = sum(len(part) - OVERHEAD_BYTES for part in parts)
-        assert 0 < size_bytes <= get_copy_bytes_max(receipt, len(fields))
+        assert parts and all(fits_receipt(receipt, 100, *each) for each in enumerate(parts))
     assert seal(build_receipt(200_000)) and seal(build_receipt(500_000)) == []

@@ -12,7 +12,7 @@ PUBLIC_KEY = VrfKey(SEED).public_key
 def test_key_is_cached_until_the_cache_is_cleared() -> None:
     vault = Mock()
     vault.subjects.get_tag_key.side_effect = [None, SEED, None]
-    keys = TagKeys(node=Mock(), author=Mock(), vault=vault, copies=Mock())
+    keys = TagKeys(node=Mock(), author=Mock(), vault=vault, copies=Mock(), depositor=Mock())
     assert keys.load_stored(PUBLIC_KEY) is None
     key = keys.load_stored(PUBLIC_KEY)
     assert key is not None and keys.load_stored(PUBLIC_KEY) is key
@@ -22,7 +22,7 @@ def test_key_is_cached_until_the_cache_is_cleared() -> None:
 
 def test_key_that_is_destroyed_while_it_is_read_is_not_cached() -> None:
     vault = Mock()
-    keys = TagKeys(node=Mock(), author=Mock(), vault=vault, copies=Mock())
+    keys = TagKeys(node=Mock(), author=Mock(), vault=vault, copies=Mock(), depositor=Mock())
 
     def read_and_destroy(_: bytes) -> bytes:
         vault.subjects.get_tag_key = Mock(return_value=None)

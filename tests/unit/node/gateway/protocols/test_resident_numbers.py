@@ -1,6 +1,5 @@
 """A request reaches a service about residents only if each located value is a resident number."""
 
-
 import pytest
 from msgspec.structs import replace
 
