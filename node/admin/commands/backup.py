@@ -127,6 +127,10 @@ def backup_key(config_path: Path) -> None:
         f"backup key:  future backups are encrypted for {key.recipient}",
         recipient=str(key.recipient),
     )
+    click.echo(
+        "             The node seals the copies of its access logs under this key, and tries"
+    )
+    click.echo("             it on any that it lacks. Run `concordat-node doctor` in two minutes")
 
 
 @click.command()

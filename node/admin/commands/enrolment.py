@@ -18,6 +18,7 @@ from ledger.errors import WrongFileKind
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
 from node.admin.age import MAGIC
+from node.admin.backup_key import BackupKey
 from node.admin.commands.keys import write_record_key
 from node.admin.commands.options import (
     config_option,
@@ -128,12 +129,19 @@ def _print_invitation(genesis: GenesisFile, invitation: Invitation | None) -> No
     "With --join: start from the department's own ledger copy in this directory. Prompts for the "
     "recovery key that protects it."
 )
+@click.option(
+    "--recover",
+    is_flag=True,
+    help="With --join: replace a lost node. Prompts for its recovery key, which stays in use and "
+    "brings the access logs back.",
+)
 @handle_errors
 def init(
     directory: Path,
     department: str,
     invitation_path: Path | None,
     copy_directory: Path | None,
+    recover: bool,
     pkcs11: str | None,
     **node: Any,
 ) -> None:
@@ -149,10 +157,15 @@ def init(
         --rpc-address fisheries.example:7400
     """
     genesis, invitation = _read_invitation(invitation_path) if invitation_path else (None, None)
-    install_copy = _open_ledger_copy(copy_directory, genesis) if copy_directory else None
+    if genesis is None and (recover or copy_directory):
+        raise click.UsageError(f"{'--recover' if recover else '--ledger-copy'} requires --join")
+    existing = read_recovery_key() if recover or copy_directory else None
+    install_copy = (
+        _open_ledger_copy(copy_directory, existing) if copy_directory and existing else None
+    )
     [directory] = become_owner(directory)
     directory = directory.resolve()
-    recovery = RecoveryKey.generate()
+    recovery = None if recover else RecoveryKey.generate()
     enrolment = init_node(
         directory,
         department=department,
@@ -162,6 +175,8 @@ def init(
         token=select_token(pkcs11),
         **node,
     )
+    if recover and existing is not None:
+        BackupKey.derive(existing).save(directory / "keys")
     if genesis is not None and invitation is None:
         click.echo(
             "warning: a genesis file has no trust anchor, so this node trusts the founding voters "
@@ -177,23 +192,20 @@ def init(
     report(f"fingerprint: {enrolment.fingerprint}", fingerprint=enrolment.fingerprint)
     if genesis is not None:
         _print_invitation(genesis, invitation)
-    print_recovery_key(recovery, is_first=genesis is None)
-    if genesis is not None:
-        click.echo("             If this node replaces one that was lost without a backup, enter")
-        click.echo("             the earlier key here to recover the access logs:")
-        click.echo("             concordat-node backup-key")
+    if recovery is not None:
+        print_recovery_key(recovery, is_first=genesis is None)
+    if recovery is not None and genesis is not None:
+        click.echo("             To replace a node that was lost without a backup, empty the")
+        click.echo("             directory and add --recover, which brings its access logs back")
     if install_copy is not None:
         install_copy(load_config_as_owner(directory / "node.toml"))
     _print_next_steps(directory, department, genesis)
 
 
-def _open_ledger_copy(directory: Path, genesis: GenesisFile | None) -> Callable[[Config], None]:
-    """Prompt for the key of a ledger copy, and return a function that installs it in a new node."""
+def _open_ledger_copy(directory: Path, key: RecoveryKey) -> Callable[[Config], None]:
+    """Return a function that installs a ledger copy in a new node."""
     from node.admin.ledger_copy import CopyDirectory, install_copy
 
-    if genesis is None:
-        raise click.UsageError("--ledger-copy requires --join")
-    key = read_recovery_key()
     copies = click.get_current_context().with_resource(closing(CopyDirectory(directory)))
     return lambda config: print_ledger_copy(install_copy(copies, key, config))
 

@@ -11,7 +11,7 @@ backups, and sealed under the recovery key (`sealed_copies`):
 2. A key is *lost* while every sibling denies having it, and no sealed copy arrives. If it is the
    current one, the node generates another, whose record starts a new epoch.
 3. A key is *unavailable* while a sibling that may have it does not respond. A lookup then starts a
-   new epoch too, but only one per grant and period, because data subjects count again in each.
+   new epoch too, but only one per grant and period, because data subjects count again meanwhile.
 """
 
 import asyncio
@@ -25,6 +25,7 @@ from cachetools import LRUCache
 
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.periods import period_of
+from contracts.state import View
 from contracts.subjects import SubjectsKey, get_proven_tag, is_key_due
 from contracts.usage_index_proofs import iter_period_grants
 from ledger.codec import Decoder, Format, encode_for_peer
@@ -245,7 +246,7 @@ class TagKeys:
                 seed = await self._load_current_seed(grant, public_key)
                 if seed is not None:
                     await self._depositor.deposit_key(grant, epoch)
-                    key = TagKey(grant_id, epoch, VrfKey(seed), period)
+                    key = TagKey(grant_id, epoch, VrfKey(seed), period, _list_earlier(view, grant))
                     self._cache[grant_id] = key
                     return key
             await self._start_epoch(grant_id, epoch + 1, period)
@@ -368,6 +369,13 @@ class TagKeys:
 
     def _list_siblings(self) -> list[bytes]:
         return list_siblings(self._node, self._author.department)
+
+
+def _list_earlier(view: View, grant: Grant) -> tuple[bytes, ...]:
+    """Return the public keys that a grant had before its current one in the same period."""
+    *earlier, (_, current) = zip(grant.unexpired_epochs, grant.tag_epochs, strict=True)
+    epochs = (epoch for epoch, state in earlier if state.period == current.period)
+    return tuple(filter(None, (get_subject_tag_key(view, grant.grant_id, x) for x in epochs)))
 
 
 class TagVerifier:

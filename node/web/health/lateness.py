@@ -194,6 +194,16 @@ class LatenessMonitor:
                     "make backups often."
                 )
                 yield HealthCheck("openings", "warning", text, remedy)
+            if has_wrong_key := indexer.recovery.fetcher.has_wrong_key():
+                text = LocalizedText(
+                    "some sealed copies of the access logs of %(name)s need another recovery key",
+                    name=name,
+                )
+                remedy = LocalizedText(
+                    "Run `concordat-node backup-key`, and enter the lost node's recovery key. If "
+                    "you have done so, try the one before it."
+                )
+                yield HealthCheck("openings", "warning", text, remedy)
             if waiting := indexer.recovery.list_unsettled():
                 grants = filter(None, (get_grant(view, grant_id) for _, grant_id in waiting))
                 text = LocalizedText(
@@ -203,6 +213,7 @@ class LatenessMonitor:
                 )
                 remedy = LocalizedText("Wait, or ask their operators to start their nodes.")
                 yield HealthCheck("openings", "warning", text, remedy)
+            if waiting or has_wrong_key:
                 continue
             count = published = 0
             for number in get_provider_periods(view, name).retained:
@@ -215,19 +226,7 @@ class LatenessMonitor:
                 count=count,
                 name=name,
             )
-            if count and indexer.recovery.fetcher.has_wrong_key():
-                text = LocalizedText(
-                    "%(count)s of the receipts of %(name)s cannot be opened, because their sealed "
-                    "copies need another recovery key",
-                    count=count,
-                    name=name,
-                )
-                remedy = LocalizedText(
-                    "Run `concordat-node backup-key`, and enter the recovery key that the lost "
-                    "node used."
-                )
-                yield HealthCheck("openings", "warning", text, remedy)
-            elif count > published:
+            if count > published:
                 yield HealthCheck("openings", "warning", text, _REMEDIES["openings"])
             elif count:
                 yield HealthCheck("openings", "ok", text)

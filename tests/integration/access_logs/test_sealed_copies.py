@@ -196,6 +196,8 @@ def test_absent_consumer_delays_only_its_own_receipts(tmp_path):
 
 def test_copies_follow_the_recovery_key(tmp_path):
     async def scenario(city):
+        limited = await create_grant(city.pair, limits=Limits(subjects_max=1))
+        await city.look_up(CLEO, limited)
         await city.look_up(ADA)
         set_recovery_key(city, "the next key")
         await deposit_all(city.nodes[REGISTRY])
@@ -210,6 +212,10 @@ def test_copies_follow_the_recovery_key(tmp_path):
         await registry.usage_indexer._retry_lost_tags()
         log, entries = await read_log(city, ADA)
         assert len(entries) == 1 and not log.recent.missing
+        assert get_grant(registry.node.view(), limited).subjects_epoch == 2
+        await city.look_up(CLEO, limited)  # she does not count again under the new tag key
+        with pytest.raises(ExchangeRefused, match="1 subjects"):
+            await city.look_up(BEN, limited)
         assert await city.publish_index() == 0
 
         (city.cluster[REGISTRY].folder / "keys" / "backup.key").unlink()

@@ -359,9 +359,10 @@ def test_doctor_reports_a_stale_backup_before_the_old_server_is_erased(city: Cit
 
     move_to_successor(city, backup)
 
-    def has_counted_the_loss() -> bool:
+    def has_found_the_loss() -> bool:
         checks = run_checks(cluster[SUCCESSOR].folder / "node.toml")
-        [openings] = (each for each in checks if each.name == "openings")  # also while counting
-        return str(openings.text).startswith("1 of the receipts of transport cannot be opened")
+        texts = [str(each.text) for each in checks if each.name == "openings"]
+        assert texts, "it also warns while it counts"
+        return any("of transport need another recovery key" in each for each in texts)
 
-    wait_for(has_counted_the_loss, "the number of lost openings")
+    wait_for(has_found_the_loss, "the warning about the lost tag key")

@@ -31,6 +31,7 @@ from support.terminal import Terminal
 from support.write_load import has_converged, wait_for
 
 from cli.output import CommandError
+from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.replication.credentials.identity import load_genesis
 from node.replication.sync.trust_anchor import load_anchor
@@ -160,7 +161,12 @@ def test_operator_creates_replacement_without_backup(cluster: Cluster, tmp_path:
     delegate_terminal(cluster["health"]).run(
         f"concordat consortium invite -o {tmp_path}/invitation.json"
     )
-    replacement.run(page_section("Lost machine without a backup"))
+    key = RecoveryKey.generate()
+    output = replacement.run(
+        page_section("Lost machine without a backup"), typed=key.format_for_paper()
+    )
+    assert "recovery key:" not in output
+    assert key.recipient in (tmp_path / "new" / "keys" / "backup.key").read_text()
     replace = "concordat consortium propose replace-node housing {} --votes --reason lost --dry-run"
     enrolment = tmp_path / "new" / "housing.enrolment.json"
     delegate_terminal(cluster["health"]).run(replace.format(enrolment))

@@ -74,13 +74,12 @@ class PortalConsortium(UpgradeConsortium):
         [voter] = (each["node_id"] for each in nodes if each["node_id"] in members["voters"])
         shutil.rmtree(node.folder)
         self._run(
-            *("concordat-node", "init", node.folder, "--join", self.genesis),
+            *("concordat-node", "init", node.folder, "--join", self.genesis, "--recover"),
             *("--department", PROVIDER, "--title", FOUNDERS[PROVIDER]),
             *("--rpc-address", f"{node.host}:{node.rpc_port}"),
             *("--http-listen", f"{node.host}:{node.http_port}"),
+            typed=f"{recovery_key}\n",
         )
-        command = ("concordat-node", "backup-key", "--config", node.folder / "node.toml")
-        node.version.check_output(*command, typed=f"{recovery_key}\n")
         self._add_register(PROVIDER)
         node.start()
         vote = partial(pass_proposal, self, by=(BYSTANDER, CONSUMER))
@@ -117,9 +116,9 @@ class PortalConsortium(UpgradeConsortium):
                 options = {"until_ms": log["entries"][-1]["time_ms"] + 1}
             assert exchange_ids and exchange_ids <= proven
 
-    def _run(self, name: str, *arguments: str | Path) -> str:
+    def _run(self, name: str, *arguments: str | Path, typed: str = "") -> str:
         """Run a command. After `init`, note the recovery key and trust the issuer's authority."""
-        output = self[PROVIDER].version.check_output(name, *arguments)
+        output = self[PROVIDER].version.check_output(name, *arguments, typed=typed)
         if arguments[0] == "init":
             node = self._nodes_by_folder[Path(arguments[1])]
             if printed := re.search(r"recovery key: (.*)", output):

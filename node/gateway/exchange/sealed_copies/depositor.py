@@ -96,7 +96,7 @@ class CopyDepositor:
         self._holders: TTLCache[bytes, tuple[str | None]]
         self._holders = TTLCache(CACHED_GRANTS_MAX, HOLDER_TTL_S)
         self._sent_keys: LRUCache[bytes, object] = LRUCache(CACHED_GRANTS_MAX)
-        self._is_complete = False
+        self._complete_under: bytes | None = None  # the fingerprint of a recovery key
 
     async def deposit(
         self, grant: Grant, receipts: Sequence[TaggedReceipt], *, period: int | None = None
@@ -179,6 +179,7 @@ class CopyDepositor:
         if node.rules < RULES_MIN or not node.has_caught_up or self._vault.restore_state.is_locked:
             return RETRY_S
         await in_thread(self._sealer.refresh)
+        fingerprint = self._sealer.fingerprint
         by_holder = await in_thread(self._list_grants)
         if node.events.certified_height < node.events.height:  # only certified receipts get copies
             await anext(node.events.heights(node.events.height - 1, certified=True), None)
@@ -189,9 +190,9 @@ class CopyDepositor:
             for holder, each in outcomes.items()
             if "failed" in each
         }
-        was_complete = self._is_complete
-        self._is_complete = bool(outcomes) and all(each == {"done"} for each in outcomes.values())
-        if self._is_complete and not was_complete:
+        is_complete = outcomes and all(each == {"done"} for each in outcomes.values())
+        previous, self._complete_under = self._complete_under, fingerprint if is_complete else None
+        if is_complete and previous != fingerprint:
             log.info("sealed copies are complete", department=self._department)
         return 0.0 if any("more" in each for each in outcomes.values()) else None
 

@@ -84,10 +84,10 @@ class SubjectCounter:
             count = self._note_limit(scope, subjects_max)
             if subjects_max < min(count.known, count.highest_limit):
                 raise SubjectLimitExceeded(subjects_max, is_provisional=False)
-            if new := self._select_new(scope, tags):
+            if new := self.select_new(scope, tags):
                 room = subjects_max - count.known - count.unknown
                 held = [each.tags for each in self._reservations.values() if each.scope == scope]
-                if len(new | self._select_new(scope, set().union(*held))) > room:
+                if len(new | self.select_new(scope, set().union(*held))) > room:
                     raise SubjectLimitExceeded(subjects_max, is_provisional=len(new) <= room)
             own.tags = frozenset(tags)
             if exchange_id is None:
@@ -159,14 +159,15 @@ class SubjectCounter:
         self._add_tags(scope, set().union(*exchanges.values()), puts)
 
     def _add_tags(self, scope: Scope, tags: Collection[bytes], puts: dict[bytes, bytes]) -> None:
-        new, count = self._select_new(scope, tags), self.get_count(scope)
+        new, count = self.select_new(scope, tags), self.get_count(scope)
         self._scoped.stage(
             puts
             | self._scoped.prepare(scope, "counted-tag", dict.fromkeys(new, b""))
             | self._prepare_count(scope, replace(count, known=count.known + len(new)))
         )
 
-    def _select_new(self, scope: Scope, tags: Collection[bytes]) -> set[bytes]:
+    def select_new(self, scope: Scope, tags: Collection[bytes]) -> set[bytes]:
+        """Return the tags that do not count yet."""
         return {tag for tag in tags if self._scoped.get(scope, "counted-tag", tag) is None}
 
     def _prepare_count(self, scope: Scope, count: SubjectCount) -> dict[bytes, bytes]:

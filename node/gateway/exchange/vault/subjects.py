@@ -26,12 +26,17 @@ class SubjectTag(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class TagKey:
-    """The key of a grant's subject tags in one epoch, which expires with `period`."""
+    """The key of a grant's subject tags in one epoch, which expires with `period`.
+
+    Attributes:
+        earlier_keys: The public keys of the period's earlier epochs.
+    """
 
     grant_id: bytes
     epoch: int
     prover: VrfKey
     period: int
+    earlier_keys: tuple[bytes, ...] = ()
 
     @property
     def scope(self) -> Scope:
@@ -122,7 +127,7 @@ class SubjectStore:
                 computed[name] = b"".join(tag)
             tags.append(tag)
         if subjects_max and tags:
-            counted = [each.tag for each in tags]
+            counted = self._select_counted(key, identifiers, [each.tag for each in tags])
             self.counter.reserve(scope, exchange_id, counted, subjects_max=subjects_max)
         if computed:
             with self._lock:
@@ -132,6 +137,16 @@ class SubjectStore:
                     self._refundable_subjects.difference_update(names)
                 else:
                     self._refundable_subjects.update(new)
+        return tags
+
+    def _select_counted(
+        self, key: TagKey, identifiers: Sequence[str], tags: list[bytes]
+    ) -> list[bytes]:
+        """Replace the tags of persons who already count under a key that was missing for a time."""
+        for prover in map(VrfKey, filter(None, map(self.get_tag_key, key.earlier_keys))):
+            earlier = [subject_tag(prover, key.grant_id, each) for each in identifiers]
+            new = self.counter.select_new(key.scope, earlier)
+            tags = [tag if old in new else old for tag, old in zip(tags, earlier, strict=True)]
         return tags
 
     def confirm(self, exchange_id: bytes) -> None:
