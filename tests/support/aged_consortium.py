@@ -106,12 +106,12 @@ class AgedConsortium:
         return sorted(accesses)
 
 
-def build_aged_consortium(directory: Path, plan: Plan) -> AgedConsortium:
+def build_aged_consortium(directory: Path, plan: Plan, *further: Setting) -> AgedConsortium:
     """Create the node directories in `directory`. Cannot be called from a running event loop."""
     directory.mkdir(parents=True, exist_ok=True)
     cluster = Cluster(directory, {name: name.title() for name in DEPARTMENTS})
     settings = [Setting(name, VALIDITY_MS) for name in ("deferral-max-ms", "grant-validity-max-ms")]
-    bootstrap_cluster(cluster, settings, created_ms=plan.start_ms)
+    bootstrap_cluster(cluster, [*settings, *further], created_ms=plan.start_ms)
     issue_certificates(directory)
     _add_sources(cluster, plan)
     tokens = TokenStore(cluster[CONSUMER].folder / "tokens.json")

@@ -256,7 +256,8 @@ def test_only_unreachable_provider_is_said_not_to_respond(
             assert "no permission" in await read_notice()
         with monkeypatch.context() as patch:
             rebuilding = Mock(side_effect=Unavailable("this node is building its usage index"))
-            patch.setattr(pair.provider.usage_indexer.publisher, "open_published", rebuilding)
+            for name in ("open_published", "open_searchable"):
+                patch.setattr(pair.provider.usage_indexer.publisher, name, rebuilding)
             assert "is not ready" in await read_notice()
             [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
             assert provider.missing is not None and "is running" in provider.missing.detail
@@ -538,6 +539,7 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
                 "usages": [],
                 "missing": ["registry"],
                 "uncovered": [],
+                "interrupted": [],
             }
             period = (await client.get("/v2/usagePeriod")).json()
             start = datetime.fromisoformat(period["periodStart"])

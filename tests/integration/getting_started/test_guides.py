@@ -31,6 +31,7 @@ from support.terminal import Terminal
 from support.write_load import has_converged, wait_for
 
 from cli.output import CommandError
+from contracts.consortium import RULES_SUPPORTED
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.replication.credentials.identity import load_genesis
@@ -201,10 +202,11 @@ def test_department_rotates_its_record_key(cluster: Cluster) -> None:
 
 
 def test_rules_upgrade_needs_a_voter_that_supports_it(cluster: Cluster) -> None:
-    """This release has only rules version 1, so the documented command must be refused."""
+    """A new ledger has the newest rules, so the documented command must be refused."""
     upgrade = page_section("Upgrade the rules version", guide="governance.md")
-    error = delegate_terminal(cluster["housing"]).run(upgrade, status=3)
-    assert "no voter supports rules version 2" in error
+    terminal, number = delegate_terminal(cluster["housing"]), RULES_SUPPORTED + 1
+    terminal.replacements["upgrade-rules 2"] = f"upgrade-rules {number}"
+    assert f"no voter supports rules version {number}" in terminal.run(upgrade, status=3)
 
 
 def test_delegate_proposes_calendar(cluster: Cluster) -> None:

@@ -44,10 +44,9 @@ VALID, COULD_NOT_RUN, UNCONFIRMED = 0, 3, 4
 """Exit codes of `concordat audit`."""
 
 LOSSES = {
-    "provider-restored": {"accesses", "rows limit", "subjects limit"},
-    "provider-restored-from-recent-backup": {"accesses"},
+    "provider-restored": {"rows limit", "subjects limit"},
     "consumer-restored": {"exchange records"},
-    "provider-node-lost": {"accesses", "rows limit", "subjects limit"},
+    "provider-node-lost": {"rows limit", "subjects limit"},
     "consumer-node-lost": {"exchange records"},
     "successor-ledger": {"mirror"},
     "day-ahead-at-start": {"ledger time"},
@@ -311,18 +310,10 @@ def get_headline(page: str) -> str:
 
 
 @pytest.mark.usefixtures("new_index")
-def test_access_log_lists_each_access_or_says_that_it_is_incomplete(
-    scenario: Scenario, recovery: Recovery
-) -> None:
+def test_access_log_lists_each_access(scenario: Scenario, recovery: Recovery) -> None:
     for played in scenario.rounds:
         for access in (*played.lookups, played.reported):
-            listed = scenario.list_accesses(access.person)
-            headline = get_headline(scenario.consortium.open_my_data(access.person))
-            if not listed and recovery.may_lose("accesses", played):
-                assert "incomplete" in headline
-                assert not re.search("no department|nobody", headline)
-            else:
-                assert listed == [access.grant_id]
+            assert scenario.list_accesses(access.person) == [access.grant_id]
 
 
 @pytest.mark.usefixtures("new_index")
@@ -401,5 +392,4 @@ def test_officer_finds_earlier_recipients(scenario: Scenario, recovery: Recovery
     for played in scenario.rounds:
         for access in (played.lookups[-1], played.deferred):
             reason = scenario.list_recipients(access.person)[access.grant_id[:16]]
-            if not reason.startswith("Accessed"):
-                assert recovery.may_lose("accesses", played) and "Some accesses" in reason
+            assert reason.startswith("Accessed")

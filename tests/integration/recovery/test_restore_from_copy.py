@@ -35,6 +35,7 @@ from support.proposals import pass_proposal
 
 from cli.output import CommandError
 from contracts.calendars import DAY_MS
+from ledger.genesis import Setting
 from node.admin.commands import main
 from node.privacy.usage_index.publisher import RECENT_INDEXES_MAX
 from node.replication.credentials.identity import load_identity
@@ -64,7 +65,7 @@ def build_history(directory: Path) -> tuple[AgedConsortium, set[str]]:
     today_ms = last_midnight_ms()
     early_ms = quarter_start_ms(quarter_of(today_ms) - 2) + 80 * DAY_MS
     plan = Plan(quarters=5, lookups=520, consents=2, retention_days=(300, 400), end_ms=early_ms)
-    aged = build_aged_consortium(directory / "nodes", plan)
+    aged = build_aged_consortium(directory / "nodes", plan, Setting("rules", 1))  # no sealed copies
     provider = aged.cluster[PROVIDER]
     back_up(provider, directory / "early")
     early_indexes = list_indexes(provider)

@@ -16,7 +16,7 @@ from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node,
 from support.services import publish_service
 
 from cli.main import main as concordat
-from contracts.consortium import genesis_state
+from contracts.consortium import RULES_SUPPORTED, genesis_state, get_supported_rules
 from contracts.state_machine import parse_tip
 from ledger import signatures, store_keys
 from ledger.errors import ConflictingGenesis
@@ -45,7 +45,10 @@ def certify_next_block(folder: Path) -> int:
             events = department.node.events
             async with asyncio.timeout(30):
                 async for height in events.heights(events.certified_height, certified=True):
-                    return height
+                    view, node_id = department.node.view(), department.node.identity.node_id
+                    is_announced = get_supported_rules(view, node_id) == RULES_SUPPORTED
+                    if is_announced and height == events.height:
+                        return height
             raise AssertionError("it has stopped")
 
     return event_loop.run(run())
