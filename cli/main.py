@@ -70,7 +70,7 @@ AUDIT_SUMMARIES = {
         {
             "context": "cli.login:context",
             "dataset": "cli.dataset:dataset",
-            "emergency": "cli.grant:emergency",
+            "emergency": "cli.emergency:emergency",
             "exchange": "cli.exchange:exchange",
             "grant": "cli.grant:grant",
             "ledger": "cli.ledger:ledger",

@@ -33,7 +33,8 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.exchange_history import search_exchanges
 from node.web.handlers.exchanges import create_exchange
-from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody
+from node.web.handlers.schemas.exchanges import ExchangeRequestBody
+from node.web.handlers.schemas.sharing import DryRunResult
 from node.web.tokens import Token
 from support import node_pair
 

@@ -14,7 +14,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem, explain_failure
-from node.web.handlers.schemas.sharing import ExchangePage, ExchangeSummary
+from node.web.handlers.schemas.exchanges import ExchangePage, ExchangeSummary
 from node.web.handlers.scope import check_scope
 from node.web.tokens import Token
 

@@ -17,7 +17,8 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_choice import GrantSelector, choose_grant
 from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
+from node.web.handlers.schemas.exchanges import ExchangeRequestBody, ExchangeResult
+from node.web.handlers.schemas.sharing import DryRunResult
 from node.web.handlers.scope import check_may_use
 from node.web.tokens import Token
 

@@ -9,7 +9,7 @@ from common.error_codes import ERROR_CODES, UNKNOWN_ERROR, get_error_code
 from contracts.error_classes import Denied, ErrorCode, Failure, InvalidRequest
 from contracts.writes import WriteState
 from node.gateway.exchange.errors import ExchangeRefused, WriteNotRepeated
-from node.web.handlers.schemas.sharing import ExchangeFailure
+from node.web.handlers.schemas.exchanges import ExchangeFailure
 
 MEDIA_TYPE = "application/problem+json"
 

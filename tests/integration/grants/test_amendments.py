@@ -23,7 +23,7 @@ from support.grants import grant_seen_by
 from support.html_forms import read_form
 from support.pair_servers import add_token, serve
 
-from cli.grant import grant_amend
+from cli.grant_request import grant_amend
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantApprove, GrantReply, GrantRequest
 from contracts.limits import Rate

@@ -17,7 +17,7 @@ from support.pair_servers import serve
 from support.table_sharing import Departments, describe
 
 from cli.exchange import exchange_get
-from cli.grant import grant_amend
+from cli.grant_request import grant_amend
 from contracts.catalogue import SourceField, parse_query
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from node.admin.server.app import make_app
 from node.web.console import grant_cache
 from node.web.console.grant_cache import GrantCache
 from node.web.handlers.ledger_reads import open_snapshot
-from node.web.handlers.schemas.sharing import ExchangeRequestBody
+from node.web.handlers.schemas.exchanges import ExchangeRequestBody
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import click
 import pytest
 
-from cli import grant
+from cli import grant_request as grant
 from cli.grant_amendment import build_amendment
 from node.web.handlers.schemas.sharing import GrantRequestBody
 from node.web.handlers.serializers import grant_view
@@ -59,6 +59,6 @@ def test_request_has_no_unused_terms(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(grant, "resolve_term", lambda _client, _kind, name: name)
     arguments = ["a/b", "--field", "c", "--purpose", "d", "--legal-basis", "e"]
     options = parse(grant.grant_request, *arguments)
-    body = grant._build_request_body(Mock(), "a/b", options)
+    body = grant.build_request_body(Mock(), "a/b", options)
     assert set(body) == REQUIRED | {"valid_for_ms", "limits"}
     assert body["limits"] == {}

@@ -13,7 +13,7 @@ from node.web.handlers.exchange_follow_ups import COST_MAX, FollowUpFinder, Scan
 from node.web.handlers.exchange_history import get_exchange, list_exchanges
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import ExchangeSummary
+from node.web.handlers.schemas.exchanges import ExchangeSummary
 
 SHOWN_MAX = 20
 """Maximum number of exchanges of a case on one page."""

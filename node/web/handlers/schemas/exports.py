@@ -4,9 +4,9 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field
 
+from node.web.handlers.schemas.exchanges import ExchangeFailure
 from node.web.handlers.schemas.sharing import (
     DatasetName,
-    ExchangeFailure,
     FieldName,
     Hex32,
     RequestModel,

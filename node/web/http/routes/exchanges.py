@@ -10,14 +10,13 @@ from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
 from node.web.handlers import exchange_history, exchanges
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import find_served_receipt
-from node.web.handlers.schemas.sharing import (
-    DryRunResult,
+from node.web.handlers.schemas.exchanges import (
     ExchangePage,
     ExchangeRequestBody,
     ExchangeResult,
     ExchangeSummary,
-    Hex32,
 )
+from node.web.handlers.schemas.sharing import DryRunResult, Hex32
 from node.web.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep
 from node.web.http.openapi_bodies import BYTES_TYPE, produces
 from node.web.http.parameters import DryRunQuery, LimitQuery, ReasonQuery

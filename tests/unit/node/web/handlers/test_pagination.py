@@ -21,7 +21,8 @@ from node.replication.runtime.notifier import Notifier
 from node.replication.storage.ledger_view import KeyRange, LedgerView, StoredRecord
 from node.web.handlers import exchange_history
 from node.web.handlers.pagination import PAGE_ROWS_MAX, paginate
-from node.web.handlers.schemas.sharing import ExchangeSummary, RecordView
+from node.web.handlers.schemas.exchanges import ExchangeSummary
+from node.web.handlers.schemas.sharing import RecordView
 from node.web.http.routes import events as streams
 from node.web.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
 from node.web.tokens import Token, TokenStore

@@ -14,11 +14,8 @@ from support.openapi import APP
 
 from node.web.handlers.grants import check_term
 from node.web.handlers.problems import Problem
-from node.web.handlers.schemas.sharing import (
-    PATTERN_DESCRIPTIONS,
-    CalendarBody,
-    ExchangeRequestBody,
-)
+from node.web.handlers.schemas.exchanges import ExchangeRequestBody
+from node.web.handlers.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody
 from node.web.http.exception_handlers import ERRORS_MAX, handle_validation_error
 
 LIMITS = {

@@ -1,0 +1,223 @@
+"""`concordat grant request` and `concordat grant amend`: ask for terms, as the consumer."""
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+from click.core import ParameterSource
+
+from cli.client import Client, parse_dataset_name
+from cli.grant_amendment import amendment_options, build_amendment
+from cli.grant_submit import print_term_changes, submit_grant_record
+from cli.grant_text import (
+    HOUR_MS,
+)
+from cli.output import (
+    error_console,
+)
+from cli.terms import resolve_term
+from cli.time_options import BoundType, resolve_bound
+from cli.write_options import Writer, write_command
+from common.click_options import add_options
+from common.id_prefix import normalize_id
+from contracts.access_modes import TABLE_MODES
+from contracts.calendars import DAY_MS
+from contracts.row_filters import InvalidRowFilter, parse_row_condition
+
+
+def _parse_where(
+    _context: click.Context, _option: click.Parameter, texts: tuple[str, ...]
+) -> list[dict[str, Any]]:
+    try:
+        return [msgspec.structs.asdict(parse_row_condition(text)) for text in texts]
+    except InvalidRowFilter as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def where_option(
+    summary: str, flag: str = "--where", name: str = "row_filter"
+) -> Callable[..., Any]:
+    """Return an option that takes conditions of a row filter."""
+    return click.option(
+        flag,
+        name,
+        multiple=True,
+        metavar="CONDITION",
+        callback=_parse_where,
+        help=f"{summary}, such as district=Hill, 'age>=18', protected=null or "
+        "'district in (Hill, Lake)'; repeatable, and all must match.",
+    )
+
+
+def mode_option(help_text: str) -> Callable[..., Any]:
+    """Return the option that takes access modes."""
+    modes = click.Choice(TABLE_MODES)
+    return click.option("--mode", "modes", multiple=True, type=modes, help=help_text)
+
+
+def request_options(
+    command: Callable[..., None],
+    *,
+    days: int = 365,
+    unlimited: str = "0 for no limit",
+) -> Callable[..., None]:
+    """Add the options of a grant request to a command.
+
+    Args:
+        days: Default validity period.
+        unlimited: Help text that explains an exchange limit of 0.
+    """
+
+    def term(name: str, noun: str, example: str) -> Callable[..., Any]:
+        help_text = f'A {noun} from the vocabulary, such as "{example}".'
+        return click.option(name, required=True, help=help_text)
+
+    def limit(name: str, noun: str, zero: str = "0 for no limit") -> Callable[..., Any]:
+        help_text = f"Maximum number of {noun}; {zero}."
+        return click.option(name, type=click.IntRange(0), default=0, help=help_text)
+
+    options = (
+        click.option(
+            "--field",
+            "names",
+            multiple=True,
+            required=True,
+            help="Field, or operation of a service; repeatable.",
+        ),
+        mode_option(
+            "Access mode; repeatable. A lookup names its data subjects, a search has other "
+            "conditions, and an export has none. Default for personal data: lookup. "
+            "A service has no modes to choose from."
+        ),
+        where_option("Request only the rows that match a condition"),
+        term("--purpose", "purpose", "Service provision"),
+        click.option("--description", help="Free-text description of the purpose."),
+        term("--legal-basis", "legal basis", "Legal obligation"),
+        click.option(
+            "--application",
+            "applications",
+            multiple=True,
+            help="An application that may use the grant; repeatable. Default: none, so that only "
+            "stewards can.",
+        ),
+        click.option("--no-applications", is_flag=True, help="Let only stewards use the grant."),
+        click.option("--legal-reference", help="The law and its section."),
+        click.option(
+            "--days",
+            type=click.IntRange(0, 3650),
+            default=days,
+            show_default=True,
+            help="How long the grant is valid.",
+        ),
+        click.option("--hours", type=click.IntRange(0, 23), default=0, help="Added to --days."),
+        limit("--exchanges-max", "exchanges", unlimited),
+        limit("--rows-max", "rows"),
+        limit("--size-bytes-max", "bytes"),
+        limit("--subjects-max", "data subjects per retention period (a quarter)"),
+        click.option("--onward", is_flag=True, help="Request permission for onward sharing."),
+        click.option(
+            "--folded", is_flag=True, help="Show one access log entry per day, not per exchange."
+        ),
+        click.option(
+            "--deferred-until",
+            type=BoundType(),
+            help="Hide exchanges from data subjects until this time, or the start of this day, in "
+            "the node's time zone. They are disclosed 36 hours later.",
+        ),
+    )
+    return add_options(command, *options)
+
+
+@click.command("request")
+@click.argument("dataset_name", metavar="PUBLISHER/DATASET")
+@request_options
+@write_command
+def grant_request(
+    writer: Writer,
+    dataset_name: str,
+    **options: Any,
+) -> None:
+    """Request a grant.
+
+    The response's record id is the grant id.
+
+    \b
+    concordat grant request civil-affairs/residents --field name \\
+        --purpose "Requested service provision" --description "social housing" \\
+        --legal-basis "Legal obligation" --legal-reference "Housing Act §4"
+    """
+    body = build_request_body(writer.client, dataset_name, options)
+    submit_grant_record(writer, "/v1/grants", body)
+    if not options["applications"] and not options["no_applications"]:
+        error_console.print(
+            "warning: the request names no application, so only stewards can use the grant. "
+            "To name one, retract it and request again with --application NAME, or use "
+            "`concordat grant amend --add-application` once it is approved."
+        )
+
+
+@click.command("amend")
+@click.argument("grant_id", type=normalize_id)
+@where_option("Replace the whole row filter with a condition")
+@where_option("Add a condition to the row filter", "--add-where", "add_where")
+@amendment_options
+@write_command
+def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
+    """Change or renew a grant, as the consumer.
+
+    Terms that no option names stay as they are, except that a renewal starts now. The command
+    prints what changes; use --dry-run to see that first. For another dataset, purpose, legal basis
+    or disclosure, use `concordat grant request`.
+
+    \b
+    concordat grant amend $GRANT --add-field born --days 730
+    """
+    get_source = click.get_current_context().get_parameter_source
+    if all(get_source(name) is ParameterSource.DEFAULT for name in options):
+        raise click.UsageError("say what to change, such as --add-field NAME or --days 365")
+    current = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
+    body = build_amendment(current, options, writer.client.zone)
+    if writer.dry_run and writer.output.is_table:
+        preview = current | body
+        now_ms = time.time_ns() // 1_000_000  # the node's clock decides when it is submitted
+        if "valid_for_ms" in body:
+            preview["valid_until_ms"] = now_ms + body["valid_for_ms"]
+        is_renewal = "valid_for_ms" in body or body["valid_until_ms"] > current["valid_until_ms"]
+        preview["valid_from_ms"] = now_ms if is_renewal else min(now_ms, current["valid_from_ms"])
+        print_term_changes("the amendment would change", current, preview, writer.client.zone)
+    submit_grant_record(writer, f"/v1/grants/{grant_id}/amend", body, grant_id, amended=current)
+
+
+def build_request_body(
+    client: Client, dataset_name: str, options: dict[str, Any]
+) -> dict[str, Any]:
+    """Build a grant request body from the values of `request_options`.
+
+    It omits the terms that are not used, because the node may be too old to know them.
+    """
+    provider, name = parse_dataset_name(dataset_name)
+    plain_keys = ("description", "legal_reference", "onward", "modes", "row_filter", "applications")
+    limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
+    disclosure: dict[str, Any] = {}
+    if options["applications"] and options["no_applications"]:
+        raise click.UsageError("--application and --no-applications are mutually exclusive")
+    if options["folded"] and options["deferred_until"]:
+        raise click.UsageError("--folded and --deferred-until are mutually exclusive")
+    if options["folded"]:
+        disclosure = {"disclosure": "folded"}
+    elif options["deferred_until"]:
+        until_ms = resolve_bound(options["deferred_until"], client.zone)
+        disclosure = {"disclosure": "deferred", "deferred_until_ms": until_ms}
+    return {
+        "provider": provider,
+        "dataset": name,
+        "fields": list(options["names"]),
+        "purpose": resolve_term(client, "purpose", options["purpose"]),
+        "legal_basis": resolve_term(client, "legal basis", options["legal_basis"]),
+        "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
+        "limits": {key: options[key] for key in limit_keys if options[key]},
+        **{key: options[key] for key in plain_keys if options[key]},
+        **disclosure,
+    }

@@ -1,0 +1,106 @@
+"""Submits a record about a grant, and prints its status and the next step."""
+
+from datetime import tzinfo
+from typing import Any
+
+from cli.client import Client
+from cli.grant_text import (
+    describe_scope,
+    format_next_action,
+    format_status,
+    list_term_changes,
+    print_changes,
+)
+from cli.output import (
+    CommandError,
+    console,
+)
+from cli.write_options import Writer
+
+NEXT_ACTION_COMMANDS = {
+    "decide": "grant approve",
+    "answer": "grant answer",
+    "confirm": "emergency confirm",
+    "review": "emergency review",
+}
+"""The command that performs each possible next action on a grant."""
+
+
+def submit_grant_record(
+    writer: Writer,
+    path: str,
+    body: Any,
+    grant_id: str | None = None,
+    *,
+    amended: dict[str, Any] | None = None,
+) -> None:
+    """Submit a grant record, then print the grant's status and the next step.
+
+    Args:
+        grant_id: None if this record creates the grant.
+        amended: The grant before this record, if that is an amendment.
+    """
+    result = writer.post(path, body)
+    if result is None:
+        return
+    details = writer.client.get(f"/v1/grants/{grant_id or result['record_id']}")
+    short_id, next_action = details["grant_id"][:16], details["next_action"]
+    console.print(f"grant {details['grant_id']}: {format_status(details)}", markup=False)
+    if path.endswith(("/hold", "/release-hold")):
+        holders = ", ".join(each["event"]["department"] for each in details["retention"]["holds"])
+        console.print(f"legal holds: {holders or 'none'}", markup=False)
+        return
+    pending, version = details["pending"], details["version"]
+    is_amending = pending is not None and pending["version"] != version
+    if amended is None or is_amending:
+        print_changes(details, writer.client.zone)
+    elif version > amended["version"]:  # a policy has already decided
+        print_term_changes(f"version {version} is approved", amended, details, writer.client.zone)
+    else:
+        console.print(f"version {version} still applies; see: concordat grant history {short_id}")
+    is_broad = {"search", "export", "call"} & set(details["modes"])
+    if is_broad and details["allows_exchange"] and not is_amending:
+        console.print(f"{details['consumer']} {describe_scope(details)}", markup=False)
+    if next_action is not None:
+        step = format_next_action(next_action, writer.client.zone)
+        console.print(f"next: {step}, for example with:")
+        console.print(f"  concordat {NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}")
+        is_ordinary_request = grant_id is None and details["emergency"] is None
+        if is_ordinary_request and _has_policy(writer.client, details):
+            console.print(
+                f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
+                "A steward decides a second grant with limits, and a request after a revocation or "
+                "during a suspension."
+            )
+    elif details["allows_exchange"]:
+        console.print(f"next: {details['consumer']} {_describe_use(writer.client, details)}")
+
+
+def _describe_use(client: Client, details: dict[str, Any]) -> str:
+    """Return how the consumer gets data under a grant."""
+    name = f"{details['provider']}/{details['dataset']}"
+    dataset = client.get(f"/v1/datasets/{name}")
+    if dataset["delivery"] == "external":
+        return f"gets data through the gateway of {details['provider']}"
+    if dataset["service"]:
+        return f"calls the service at /v1/services/{name} on its own node"
+    command = f"concordat exchange get {name} --purpose {details['purpose']}"
+    query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
+    return f"gets data: {command} --case CASE {query}"
+
+
+def _has_policy(client: Client, details: dict[str, Any]) -> bool:
+    try:
+        client.request("GET", f"/v1/policies/{details['provider']}/{details['dataset']}")
+    except CommandError:
+        return False
+    return True
+
+
+def print_term_changes(
+    heading: str, old: dict[str, Any], new: dict[str, Any], zone: tzinfo
+) -> None:
+    """Print a heading, and the terms that differ between two versions of a grant."""
+    console.print(f"{heading}:")
+    for change in list_term_changes(old, new, zone) or ["no term changes"]:
+        console.print(f"  {change}", markup=False)
