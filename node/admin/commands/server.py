@@ -125,7 +125,8 @@ def dev(directory: Path | None, http_listen: str) -> None:
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
-    from node.admin.dev import DEPARTMENTS, run_dev
+    from node.admin.dev import DEPARTMENTS
+    from node.admin.dev_server import run_dev
     from node.admin.server.tracing import export_traces
 
     if directory is not None:

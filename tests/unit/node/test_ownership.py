@@ -178,7 +178,7 @@ def test_every_command_becomes_the_owner_first(
     name: str, node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.service_source.find_published", lambda *_: None)
-    monkeypatch.setattr("node.admin.dev._bind", lambda _: nullcontext())
+    monkeypatch.setattr("node.admin.dev_server._bind", lambda _: nullcontext())
     call = build_call(name, node)
     ids = get_ids_at_first_access(node, lambda: CliRunner().invoke(*call).output)
     assert ids == ({NODE_USER}, {NODE_USER})
