@@ -1,18 +1,18 @@
-"""`concordat-node dev`: a development consortium of three departments in one process.
+"""Creates development consortia, and the sample data of the one that has three departments.
 
 The registry publishes a dataset of residents, with a policy that approves small requests
 automatically, and a REST service (`node.admin.sample_api`). The service desk holds a grant for
 each. The tax office publishes a dataset of companies, whose requests a steward approves manually.
-Each department has its own HTTP port and one token per role.
 """
 
 import json
 import sqlite3
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from common.founding import assemble_genesis
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
@@ -31,7 +31,7 @@ from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica import ports
 from node.roles import ROLES
 from node.web.handlers.context import DepartmentContext
-from node.web.tokens import PREFIX, Token, write_token_file
+from node.web.tokens import PREFIX, Token, TokenStore, write_token_file
 
 YEAR_MS = 365 * 86_400_000
 
@@ -46,11 +46,13 @@ _PEOPLE = [
 
 DEPARTMENTS = ("registry", "service-desk", "tax-office")
 
-PORT_OFFSETS = (4, 0, 5)
-"""Offset of each department's HTTP port from the base port. Peer ports use the gap."""
+TITLE = "A developer's consortium"
 
-_API_PORT_OFFSET = 6
-_API_DESCRIPTION = "residence.openapi.json"
+API_DESCRIPTION = "residence.openapi.json"
+"""The file in the registry's directory that describes the sample API."""
+
+_VOTERS_MAX = 3
+"""Further voters would only slow down a consortium that runs in one process."""
 
 _DISTRICTS = ("Harbour", "Hill", "Old Town", "Riverside")
 
@@ -61,19 +63,64 @@ _SMALL_REQUESTS_POLICY = (
 """The registry's policy: lookups of up to 100 rows are approved, and a steward decides the rest."""
 
 
-def create_sample_consortium(
-    base: Path, *, http_listen: str, api_address: str, separate_hosts: bool = False
-) -> None:
-    """Create a directory in `base` for each of `DEPARTMENTS`, with keys, genesis and sources.
+class Addresses(NamedTuple):
+    """A node's host:port for applications, and that for its peers."""
 
-    Args:
-        api_address: The host:port at which the registry's node reaches the sample API.
-        separate_hosts: Each node will run on a host named after its department, and listen on
-            `http_listen` itself. Otherwise they share this host, and their ports derive from it.
-    """
-    _create_consortium(base, DEPARTMENTS, http_listen, separate_hosts=separate_hosts)
+    http: str
+    rpc: str
+
+
+def create_consortium(
+    base: Path,
+    addresses: Mapping[str, Addresses],
+    resident_number: ResidentNumber = RESIDENT_NUMBER,
+    settings: Sequence[Setting] = (),
+) -> None:
+    """Create a directory in `base` for each department, with its keys, genesis and node.toml."""
+    base.mkdir(parents=True, exist_ok=True)
+    names = list(addresses)
+    enrolments = [
+        init_node(
+            base / name,
+            department=name,
+            title=name.replace("-", " ").title(),
+            rpc_address=rpc_address,
+            http_listen=http_listen,
+            trust_clock=True,
+        ).enrolment.department
+        for name, (http_listen, rpc_address) in addresses.items()
+    ]
+    genesis = assemble_genesis(
+        enrolments,
+        title=TITLE,
+        translations=(("zh-Hans", "开发用联盟"),),
+        created_ms=time.time_ns() // 1_000_000,
+        voters=names[:_VOTERS_MAX],
+        settings=settings,
+        resident_number=resident_number,
+    )
+    copies = [genesis.signed(name, load_signer(base / name / "keys/record.key")) for name in names]
+    for name in names:
+        (base / name / "genesis.json").write_bytes(genesis.merged(copies).to_json())
+
+
+def add_sample_sources(base: Path, api_address: str) -> None:
+    """Give the new `DEPARTMENTS` their sources. The sample API will listen on `api_address`."""
+    add_residents(base / DEPARTMENTS[0])
     _add_sample_rows(base)
     _add_sample_api(base / DEPARTMENTS[0], api_address)
+
+
+def add_residents(registry: Path) -> None:
+    """Add a table of three residents to a node's sources."""
+    with closing(sqlite3.connect(registry / "residents.db")) as database, database:
+        database.execute("CREATE TABLE residents (id_number, name, born, registered INTEGER)")
+        database.executemany("INSERT INTO residents VALUES (?, ?, ?, ?)", _PEOPLE)
+    with (registry / "node.toml").open("a", encoding="utf-8") as file:
+        file.write(
+            '\n[sources.residents]\nkind = "sql"\ndataset = "residents"\n'
+            'url = "sqlite:///residents.db"\ntable = "residents"\n'
+        )
 
 
 async def publish_sample_data(base: Path, departments: Sequence[DepartmentContext]) -> str:
@@ -88,14 +135,8 @@ async def publish_sample_data(base: Path, departments: Sequence[DepartmentContex
     registry, desk, tax_office = departments
     grant_id = await _set_up_sample_grant([registry, desk])
     await _publish_policy_and_companies(registry, tax_office)
-    await _set_up_sample_service(registry, desk, base / DEPARTMENTS[0] / _API_DESCRIPTION)
+    await _set_up_sample_service(registry, desk, base / DEPARTMENTS[0] / API_DESCRIPTION)
     return grant_id
-
-
-def _http_addresses(http_listen: str) -> list[str]:
-    """Return each department's HTTP address."""
-    host, _, port = http_listen.rpartition(":")
-    return [f"{host}:{int(port) + offset}" for offset in PORT_OFFSETS]
 
 
 def _add_sample_rows(base: Path) -> None:
@@ -144,11 +185,11 @@ def _add_sample_rows(base: Path) -> None:
 def _add_sample_api(registry: Path, address: str) -> None:
     """Save the sample API's description, and add its source to the registry's node.toml."""
     description = sample_api.create_app(registry / "residents.db").openapi()
-    (registry / _API_DESCRIPTION).write_text(json.dumps(description, indent=2), encoding="utf-8")
+    (registry / API_DESCRIPTION).write_text(json.dumps(description, indent=2), encoding="utf-8")
     with (registry / "node.toml").open("a", encoding="utf-8") as file:
         file.write(
             '\n[sources.residence]\nkind = "service"\ndataset = "residence"\n'
-            f'url = "http://{address}"\ndescription = "{_API_DESCRIPTION}"\n'
+            f'url = "http://{address}"\ndescription = "{API_DESCRIPTION}"\n'
         )
 
 
@@ -193,54 +234,6 @@ async def _publish_policy_and_companies(
     )
     offer = DatasetOffer("companies", "public", "open", True)
     await _submit(tax_office, "dataset.publish", offer, "companies", document=encode(description))
-
-
-def _create_consortium(
-    base: Path,
-    names: tuple[str, ...],
-    http_listen: str,
-    *,
-    settings: tuple[Setting, ...] = (),
-    resident_number: ResidentNumber = RESIDENT_NUMBER,
-    separate_hosts: bool = False,
-) -> None:
-    """Create the departments' keys, genesis and configurations, and the registry's source.
-
-    Only the departments in `DEPARTMENTS` get their own HTTP address. Any others cannot serve HTTP.
-    """
-    base.mkdir(parents=True, exist_ok=True)
-    port = int(http_listen.rpartition(":")[2])
-    addresses = dict(zip(DEPARTMENTS, _http_addresses(http_listen), strict=True))
-    enrolments = [
-        init_node(
-            base / name,
-            department=name,
-            title=name.replace("-", " ").title(),
-            rpc_address=f"{name}:7400" if separate_hosts else f"127.0.0.1:{port + 1 + number}",
-            http_listen=http_listen if separate_hosts else addresses.get(name, http_listen),
-            trust_clock=True,
-        ).enrolment.department
-        for number, name in enumerate(names)
-    ]
-    genesis = assemble_genesis(
-        enrolments,
-        title="A developer's consortium",
-        translations=(("zh-Hans", "开发用联盟"),),
-        created_ms=time.time_ns() // 1_000_000,
-        settings=settings,
-        resident_number=resident_number,
-    )
-    copies = [genesis.signed(name, load_signer(base / name / "keys/record.key")) for name in names]
-    for name in names:
-        (base / name / "genesis.json").write_bytes(genesis.merged(copies).to_json())
-    with closing(sqlite3.connect(base / names[0] / "residents.db")) as database, database:
-        database.execute("CREATE TABLE residents (id_number, name, born, registered INTEGER)")
-        database.executemany("INSERT INTO residents VALUES (?, ?, ?, ?)", _PEOPLE)
-    with (base / names[0] / "node.toml").open("a", encoding="utf-8") as file:
-        file.write(
-            '\n[sources.residents]\nkind = "sql"\ndataset = "residents"\n'
-            'url = "sqlite:///residents.db"\ntable = "residents"\n'
-        )
 
 
 async def _set_up_sample_grant(
@@ -349,7 +342,7 @@ def dev_token(department: str, role: str) -> str:
 
 
 def write_tokens(directory: Path) -> None:
-    """Write one token per role."""
+    """Write one token per role, and keep those that the developer has added."""
     until_ms = time.time_ns() // 1_000_000 + YEAR_MS
     tokens = [
         Token(
@@ -360,4 +353,6 @@ def write_tokens(directory: Path) -> None:
         )
         for role in ROLES
     ]
-    write_token_file(directory / "tokens.json", tokens)
+    path, names = directory / "tokens.json", {token.name for token in tokens}
+    added = [each for each in TokenStore(path).all(include_replaced=True) if each.name not in names]
+    write_token_file(path, [*tokens, *added])

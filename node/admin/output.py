@@ -39,14 +39,19 @@ def report(text: str | None = None, /, **members: Any) -> None:
         click.echo(text)
 
 
-def flush_result(value: Any = None) -> None:
-    """With --json, print `value` or the reported members now, rather than when the command ends."""
+def flush_result(value: Any = None, *, on_one_line: bool = False) -> None:
+    """With --json, print `value` or the reported members now, rather than when the command ends.
+
+    Args:
+        on_one_line: For a command that keeps running, whose caller cannot read to the end.
+    """
     result = _result.get()
     if result is not None and not result.is_printed:
         result.is_printed = True
         content = result.members if value is None else value
         # Only paths are converted. The text of any other object could contain a secret.
-        click.echo(json.dumps(content, indent=2, default=_encode_path), file=result.stream)
+        text = json.dumps(content, indent=None if on_one_line else 2, default=_encode_path)
+        click.echo(text, file=result.stream)
 
 
 def _encode_path(value: object) -> str:

@@ -27,7 +27,9 @@ from node.admin import sample_api
 from node.admin.commands.options import handle_errors
 from node.admin.dev import (
     DEPARTMENTS,
-    create_sample_consortium,
+    Addresses,
+    add_sample_sources,
+    create_consortium,
     dev_token,
     publish_sample_data,
     write_tokens,
@@ -91,9 +93,9 @@ def _set_up() -> None:
             shutil.rmtree(path)
         else:
             path.unlink()
-    create_sample_consortium(
-        _BASE, http_listen="0.0.0.0:8400", api_address=f"trial:{_API_PORT}", separate_hosts=True
-    )
+    addresses = {name: Addresses("0.0.0.0:8400", f"{name}:7400") for name in DEPARTMENTS}
+    create_consortium(_BASE, addresses)
+    add_sample_sources(_BASE, f"trial:{_API_PORT}")
     for name in DEPARTMENTS:
         write_tokens(_BASE / name)
     grant_id = uvloop.run(_write_first_records())

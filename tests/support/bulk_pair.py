@@ -11,7 +11,7 @@ import httpx2
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import Grant, get_grant
-from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant
+from node.admin.dev import YEAR_MS, _set_up_sample_grant
 from node.admin.server.app import make_app
 from node.admin.server.wiring import run_node
 from node.config import load_config
@@ -19,6 +19,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.http.routes.external_exchanges import NDJSON
 from support import event_loop
 from support.ports import free_ports
+from support.sample_nodes import create_nodes
 
 ROUTES = {"receipts": "/v1/reports", "acknowledgements": "/v1/reports/acknowledgements"}
 
@@ -114,5 +115,5 @@ def run(
             )
 
     if not (folder / names[0]).exists():
-        _create_consortium(folder, names, f"127.0.0.1:{port}")
+        create_nodes(folder, names, f"127.0.0.1:{port}")
     event_loop.run(play())

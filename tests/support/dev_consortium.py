@@ -1,15 +1,18 @@
 """Runs `concordat-node dev` for tests, with HTTP transports that inject faults."""
 
+import json
 import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import httpx2
 
 from node.web.handlers.problems import Problem
+from support.cluster import build_command
 from support.ports import free_ports
 from support.runbook_commands import page_command
 from support.write_load import wait_for
@@ -57,6 +60,19 @@ def run_dev_consortium(directory: Path) -> Iterator[DevConsortium]:
     finally:
         process.terminate()
         process.wait()
+
+
+@contextmanager
+def run_city(directory: Path, *options: str) -> Iterator[dict[str, Any]]:
+    """Run `concordat-node dev` on free ports, and yield the JSON that it prints."""
+    command = build_command(
+        "concordat-node", "dev", str(directory), "--json", "--http-listen=127.0.0.1:0", *options
+    )
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            yield json.loads(process.stdout.readline())
+        finally:
+            process.terminate()
 
 
 class DroppingTransport(httpx2.HTTPTransport):

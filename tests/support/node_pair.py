@@ -19,7 +19,7 @@ from ledger.blocks import parse_any_leaf
 from ledger.genesis import ResidentNumber, Setting
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
-from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
+from node.admin.dev import _set_up_sample_grant, _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
@@ -30,6 +30,7 @@ from node.web.handlers.context import DepartmentContext
 from support import event_loop
 from support.identifiers import RESIDENT_NUMBER
 from support.ports import free_ports
+from support.sample_nodes import create_nodes
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 
@@ -137,7 +138,7 @@ def run(
     ledger_settings = sorted(
         (*settings, Setting("release-window-ms", window_ms)), key=lambda each: each.name
     )
-    _create_consortium(
+    create_nodes(
         folder,
         names,
         f"127.0.0.1:{port}",

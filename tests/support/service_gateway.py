@@ -14,7 +14,7 @@ import tomlkit
 from click.testing import CliRunner
 
 from cli.main import main
-from node.admin.dev import DEPARTMENTS, PORT_OFFSETS
+from node.admin.dev_server import SAMPLE_PORT_OFFSETS
 from support.dev_consortium import run_dev_consortium
 
 PROVIDER, CONSUMER = "registry", "service-desk"
@@ -28,7 +28,7 @@ class Gateway:
         self._client, self._config = client, config
         self._urls = {
             department: f"http://127.0.0.1:{base_port + offset}"
-            for department, offset in zip(DEPARTMENTS, PORT_OFFSETS, strict=True)
+            for department, (offset, _) in SAMPLE_PORT_OFFSETS.items()
         }
 
     def get_base_url(self, service: str) -> str:

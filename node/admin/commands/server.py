@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from common.number_declaration import patterns_option
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.output import flush_result, report
 from node.config import Config
@@ -59,7 +60,7 @@ def _ready_callback(config: Config) -> Callable[[Any], None]:
         scheme = "https" if config.http.tls_certificate else "http"
         url = f"{scheme}://{config.http.listen}"
         report(f"ready {url}", url=url)
-        flush_result()
+        flush_result(on_one_line=True)
 
     return ready
 
@@ -113,15 +114,36 @@ def maintenance(state: str, config_path: Path, timeout: int, force: bool) -> Non
 @click.command()
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False), required=False)
 @click.option(
-    "--http-listen", default="127.0.0.1:8400", show_default=True, help="host:port of the HTTP API."
+    "--http-listen",
+    default="127.0.0.1:8400",
+    show_default=True,
+    help="host:port of the first HTTP API. The ports after it are used too; 0 chooses free ones.",
 )
+@click.option(
+    "--department",
+    "names",
+    multiple=True,
+    metavar="NAME",
+    help="Run this department, without sample data, instead of the three samples; repeatable.",
+)
+@patterns_option
 @handle_errors
-def dev(directory: Path | None, http_listen: str) -> None:
-    """Run three departments with sample data.
+def dev(
+    directory: Path | None,
+    http_listen: str,
+    names: tuple[str, ...],
+    number_patterns: tuple[str, ...],
+) -> None:
+    """Run a consortium for development.
 
-    This consortium is for development only. All three run in one process, each on its own port. The
-    command prints a first request to try. The tokens are fixed and easy to guess, so do not expose
-    the ports beyond this machine. SIGHUP reloads all three, as with `run`.
+    By default, it has three departments with sample data, and prints a first request to try. All
+    departments run in one process, each on its own port. The tokens are fixed and easy to guess, so
+    do not expose the ports beyond this machine. SIGHUP reloads all nodes, as with `run`. With
+    --json, one line with the URLs and tokens is printed once they are ready.
+
+    \b
+    concordat-node dev --department tax --department portal \\
+        --number-pattern '[0-9]{9}' --http-listen 127.0.0.1:0
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
@@ -130,9 +152,12 @@ def dev(directory: Path | None, http_listen: str) -> None:
     from node.admin.server.tracing import export_traces
 
     if directory is not None:
-        for name in DEPARTMENTS:
+        existing = (path.parent.name for path in directory.glob("*/node.toml"))
+        for name in sorted({*existing, *(names or DEPARTMENTS)}):
             _, directory = become_owner(directory / name / "node.toml", directory)
     logs.configure(level="warning")
     # SIGTERM and SIGINT cancel the main task.
     with export_traces("concordat-dev"), contextlib.suppress(asyncio.CancelledError):
-        uvloop.run(run_dev(directory, http_listen=http_listen))
+        uvloop.run(
+            run_dev(directory, http_listen=http_listen, names=names, patterns=number_patterns)
+        )

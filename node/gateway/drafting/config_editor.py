@@ -1,4 +1,4 @@
-"""Adds, changes and removes a source in node.toml, keeping comments and all other settings."""
+"""Edits the sources and addresses in node.toml, keeping comments and all other settings."""
 
 import fcntl
 import os
@@ -75,6 +75,18 @@ def change_setting(path: Path, name: str, key: str, value: object) -> None:
         return tomlkit.dumps(document)
 
     _edit(path, change)
+
+
+def update_tables(path: Path, tables: Mapping[str, Mapping[str, str]]) -> None:
+    """Set some settings of top-level tables. Raises the same errors as `add_source`."""
+
+    def update(text: str) -> str:
+        document = tomlkit.parse(text)
+        for name, settings in tables.items():
+            document.setdefault(name, {}).update(settings)
+        return tomlkit.dumps(document)
+
+    _edit(path, update)
 
 
 def _edit(path: Path, change: Callable[[str], str]) -> bool:

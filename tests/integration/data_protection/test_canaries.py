@@ -14,11 +14,12 @@ import pytest
 from support import event_loop
 from support.canaries import find_canaries, iter_stored_data
 from support.ports import free_ports
+from support.sample_nodes import create_nodes
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import get_grant
 from ledger.genesis import ResidentNumber
-from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.admin.dev import _set_up_sample_grant
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
@@ -72,7 +73,7 @@ def test_no_canary_or_its_digest_is_on_disk(tmp_path: Path) -> None:
 
     port = free_ports(3)[0]
     planted = ResidentNumber("ID number", ("PLANT-[0-9]{5}",))
-    _create_consortium(tmp_path, names, f"127.0.0.1:{port}", resident_number=planted)
+    create_nodes(tmp_path, names, f"127.0.0.1:{port}", resident_number=planted)
     with closing(sqlite3.connect(tmp_path / "registry" / SOURCE)) as db, db:
         db.executemany(
             "INSERT INTO residents VALUES (?, ?, '1987-06-05', 1)",

@@ -13,13 +13,14 @@ from support.identifiers import RESIDENT_NUMBER
 from support.node_pair import PURPOSE, Pair, run
 from support.ports import free_ports
 from support.residents import insert_residents
+from support.sample_nodes import create_nodes
 from support.transfers import wait_until_reading
 
 from contracts.access_modes import TABLE_MODES
 from contracts.grants import GrantApprove, get_grant
 from integration.exchanges.large_results import LONG_WINDOW_MS, ONE, set_limits
 from ledger.genesis import Setting
-from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
+from node.admin.dev import _set_up_sample_grant, _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
@@ -90,7 +91,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
 
     port = free_ports(4)[0]
     settings = (Setting("release-window-ms", LONG_WINDOW_MS),)
-    _create_consortium(
+    create_nodes(
         tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings, resident_number=RESIDENT_NUMBER
     )
     insert_residents(tmp_path, rows=1_500, name_bytes=4_000)

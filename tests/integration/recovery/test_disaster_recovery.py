@@ -20,13 +20,14 @@ from support.node_pair import Pair
 from support.paths import PROJECT
 from support.ports import free_ports
 from support.runbook_commands import page_command
+from support.sample_nodes import create_nodes
 from support.usage_indexes import exchange_about, publish_index, wait_for_recount
 from support.write_load import has_converged, offer, wait_for
 
 from cli.output import CommandError
 from ledger.genesis import Setting
 from node.admin import disaster_recovery
-from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.admin.dev import _set_up_sample_grant
 from node.config import load_config
 from node.privacy.usage_index import indexer
 
@@ -236,7 +237,7 @@ def test_returning_provider_resubmits_dropped_exchanges_and_index_is_correct(
     monkeypatch.setattr(indexer, "POLL_INTERVAL_S", 3_600.0)  # polls are triggered explicitly
     names = ("registry", "service-desk")
     every_second = (Setting("index-interval-ms", 1_000),)
-    _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)
+    create_nodes(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)
 
     def scenario(known: int, count: int) -> Callable[[BulkPair], Awaitable[None]]:
         async def play(nodes: BulkPair) -> None:

@@ -27,6 +27,7 @@ from support.node_pair import (
 from support.paths import PROJECT
 from support.ports import free_ports
 from support.residents import ADA, BEN
+from support.sample_nodes import create_nodes
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
@@ -34,7 +35,7 @@ from audit.proofs.verify import check_proof
 from contracts.access_modes import TABLE_MODES
 from contracts.membership import AddIssuer, RemoveIssuer
 from node.admin import disaster_recovery
-from node.admin.dev import _create_consortium, _set_up_sample_grant
+from node.admin.dev import _set_up_sample_grant
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
@@ -99,7 +100,7 @@ def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Restart
     for module in (indexer, portal_grants):
         monkeypatch.setattr(module, "POLL_INTERVAL_S", 3_600.0)  # the tests trigger the polls
     names = ("registry", "service-desk")
-    _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=EVERY_SECOND)
+    create_nodes(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=EVERY_SECOND)
     with services.registry_service() as service:
         service.respond = lambda _: services.Reply({"id": "SYN-0007"}, 201)
         service.configure(tmp_path / "registry")

@@ -6,7 +6,7 @@ import re
 import shutil
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import chdir, nullcontext, suppress
+from contextlib import chdir, suppress
 from pathlib import Path
 from typing import Any
 
@@ -47,7 +47,7 @@ ARGUMENTS = {
     "init": f"NODE/new {NAMES} --rpc-address=a:1 --join=genesis.json",
     "enrol": f"NODE/new {NAMES} --join=genesis.json",
     "host": "parks/parks.enrolment.json NODE/hosted/parks",
-    "dev": "NODE/new",
+    "dev": "NODE/new --http-listen 127.0.0.1:0",
     "maintenance": "on",
     "token add": "desk --role=app",
     "token revoke": "desk",
@@ -178,7 +178,6 @@ def test_every_command_becomes_the_owner_first(
     name: str, node: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.service_source.find_published", lambda *_: None)
-    monkeypatch.setattr("node.admin.dev_server._bind", lambda _: nullcontext())
     call = build_call(name, node)
     ids = get_ids_at_first_access(node, lambda: CliRunner().invoke(*call).output)
     assert ids == ({NODE_USER}, {NODE_USER})
