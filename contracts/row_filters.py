@@ -14,6 +14,7 @@ loosen it.
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from hashlib import sha256
 from itertools import groupby
 from operator import ge, gt, le, lt
 from typing import Annotated, Any, cast
@@ -34,7 +35,7 @@ from contracts.catalogue import (
     normalize_text,
     to_native,
 )
-from ledger.codec import DECEPTIVE_CHARACTER, Format, text_error
+from ledger.codec import DECEPTIVE_CHARACTER, Format, encode, text_error
 
 ROW_CONDITIONS_MAX = 8
 """Maximum number of conditions in a row filter."""
@@ -124,6 +125,12 @@ class InvalidRowFilter(ValueError):
         """Build the error for a key of `ROW_FILTER_ERRORS`."""
         self.pattern, self.values = ROW_FILTER_ERRORS[code], values
         super().__init__(self.pattern % values)
+
+
+def digest_row_filter(row_filter: RowFilter) -> str:
+    """Return the SHA-256 of a canonical row filter in hexadecimal. Applications store it."""
+    conditions = tuple((each.field, each.operator, each.values) for each in row_filter)
+    return sha256(encode(conditions)).hexdigest()
 
 
 def normalize_row_filter(conditions: Iterable[RowCondition], dataset: Dataset) -> RowFilter:

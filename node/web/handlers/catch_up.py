@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from contracts.grants import Grant, find_grant_refusal, get_grant
-from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem
@@ -18,7 +17,14 @@ from node.web.tokens import Token
 CATCH_UP_S = 5.0
 """Timeout of the read barrier."""
 
-POSSIBLY_STALE_PROBLEMS = ("not-found", "denied", "outside-scope", "grant-required")
+POSSIBLY_STALE_PROBLEMS = (
+    "not-found",
+    "denied",
+    "outside-scope",
+    "grant-required",
+    "ambiguous-grant",
+    "row-filter-changed",
+)
 """Problems that may only mean that this node lags behind the ledger."""
 
 
@@ -42,10 +48,24 @@ async def read_with_catch_up[Result](
         is_stale: Returns True for a result that a newer state may improve.
 
     Raises:
-        Problem: Whatever `read` raises, but `no-leader` instead of an unconfirmed `not-found`.
+        Problem: Whatever `read` raises, but `no-leader` instead of an unconfirmed `not-found`
+            or `row-filter-changed`.
     """
+
+    async def run() -> Result:
+        return read()
+
+    return await run_with_catch_up(department, run, is_stale)
+
+
+async def run_with_catch_up[Result](
+    department: DepartmentContext,
+    read: Callable[[], Awaitable[Result]],
+    is_stale: Callable[[Result], bool],
+) -> Result:
+    """Like `read_with_catch_up`, for a coroutine function."""
     try:
-        result = read()
+        result = await read()
         if not is_stale(result):
             return result
     except Problem as problem:
@@ -53,9 +73,9 @@ async def read_with_catch_up[Result](
             raise
     is_current = await catch_up(department)
     try:
-        return read()
+        return await read()
     except Problem as problem:
-        if problem.kind == "not-found" and not is_current:
+        if problem.kind in ("not-found", "row-filter-changed") and not is_current:
             detail = (
                 f"this node may be behind the ledger, so it cannot confirm that {problem.detail}"
             )
@@ -102,23 +122,3 @@ async def resolve_grant_id(
             raise
         return resolve()  # each caller has its own response to an unknown grant
     return grant.grant_id.hex()
-
-
-async def retry_if_amended[Result](
-    department: DepartmentContext, grant: Grant, send: Callable[[Grant], Awaitable[Result]]
-) -> Result:
-    """Send a request under a grant, and once more if the provider knew of a newer version.
-
-    Raises:
-        ExchangeRefused: As `send` does.
-    """
-    try:
-        return await send(grant)
-    except ExchangeRefused as error:
-        if error.code != "version-mismatch":
-            raise
-        await catch_up(department)
-        current = get_grant(department.node.executed_view(), grant.grant_id)
-        if current is None or current.version == grant.version:
-            raise
-    return await send(current)

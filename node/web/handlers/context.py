@@ -26,6 +26,7 @@ from node.replication.credentials.record_signer import RecordSigner
 from node.replication.runtime.node import Node
 from node.replication.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
+from node.web.handlers.grant_directory import GrantDirectory
 from node.web.health.checks import HealthCheck
 from node.web.health.runtime_checks import Health
 from node.web.statistics.updater import UsageStats
@@ -87,6 +88,7 @@ class DepartmentContext:
     hosted_departments: tuple[DepartmentContext, ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
     alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
+    grant_directory: GrantDirectory = field(default_factory=GrantDirectory)
 
     @property
     def name(self) -> str:

@@ -5,16 +5,17 @@ from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, find_request_refusal
 from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
+from contracts.row_filters import digest_row_filter
 from node.gateway.exchange.consumer.client import DataRequest, encode_query
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
 from node.gateway.exchange.request_query import parse_request_query
 from node.gateway.exchange.spool import ResultDiscarded
 from node.system.threads import in_thread
-from node.web.handlers.catch_up import catch_up, retry_if_amended
+from node.web.handlers.catch_up import catch_up
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_choice import GrantSelector, choose_grant
+from node.web.handlers.grant_choice import GrantSelector, choose_grant, retry_if_amended
 from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.exchanges import ExchangeRequestBody, ExchangeResult
@@ -39,7 +40,13 @@ async def create_exchange(
         await catch_up(department)  # no provider is asked that would know of a newer version
     fields = tuple(payload.fields or ())
     selector = GrantSelector(
-        payload.dataset, payload.grant_id, payload.purpose, fields, payload.query
+        dataset=payload.dataset,
+        grant_id=payload.grant_id,
+        purpose=payload.purpose,
+        description=payload.description,
+        row_filter_digest=payload.row_filter_digest,
+        fields=fields,
+        query=payload.query,
     )
     grant_state = await choose_grant(department, token, selector)
     if dry_run:
@@ -54,6 +61,7 @@ async def create_exchange(
     async def send(grant: Grant) -> DataResponse:
         request = DataRequest(
             grant_id=grant.grant_id,
+            grant_version=grant.version,
             purpose=payload.purpose or grant.request.purpose,
             case=payload.case,
             query=payload.query,
@@ -65,7 +73,7 @@ async def create_exchange(
         return await department.consumer.exchange(request, timeout_s=timeout_s)
 
     try:
-        received = await retry_if_amended(department, grant_state, send)
+        received = await retry_if_amended(department, token, selector, grant_state, send)
     except ExchangeRefused as error:
         raise exchange_problem(department, grant_state.grant_id, error) from None
     page = await _first_page(department, received, token.name)
@@ -146,6 +154,8 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
     return ExchangeResult(
         exchange_id=received.exchange_id.hex(),
         grant_id=received.authorization.grant_id.hex(),
+        grant_version=received.authorization.version,
+        row_filter_digest=digest_row_filter(received.authorization.row_filter),
         fields=list(chunks[0].fields),
         rows=[list(row) for chunk in chunks for row in chunk.rows],
         receipt_record=received.receipt.record_id.hex(),

@@ -1,6 +1,7 @@
 """Starts and finds the jobs that copy a dataset (`node.gateway.exchange.consumer.export_jobs`)."""
 
 from contracts.grants import get_grant
+from contracts.row_filters import digest_row_filter
 from ledger.tree import root_of
 from node.gateway.exchange.consumer.client import DataRequest, derive_owner
 from node.gateway.exchange.consumer.data_response import DataResponse
@@ -31,11 +32,19 @@ async def start_export(
     owner = derive_owner(token.application, token.name)
     earlier_id = department.export_jobs.find_grant_id(owner, idempotency_key)
     selector = GrantSelector(
-        payload.dataset, payload.grant_id, payload.purpose, fields, query, earlier_id
+        dataset=payload.dataset,
+        grant_id=payload.grant_id,
+        purpose=payload.purpose,
+        description=payload.description,
+        row_filter_digest=payload.row_filter_digest,
+        fields=fields,
+        query=query,
+        earlier_id=earlier_id,
     )
     grant = await choose_grant(department, token, selector)
     request = DataRequest(
         grant_id=grant.grant_id,
+        grant_version=grant.version,
         purpose=payload.purpose or grant.request.purpose,
         case=payload.case,
         query=query,
@@ -71,6 +80,8 @@ def export_view(job: ExportJob) -> ExportView:
     view = ExportView(
         export_id=job.export_id,
         grant_id=job.request.grant_id.hex(),
+        grant_version=None,
+        row_filter_digest=None,
         state="preparing" if job.total_bytes is None else "transferring",
         received_bytes=job.received_bytes,
         total_bytes=job.total_bytes,
@@ -84,6 +95,8 @@ def export_view(job: ExportJob) -> ExportView:
         view.error = explain_failure(job.failure.code, job.failure.detail)
     elif job.response is not None:
         view.state = "ready"
+        view.grant_version = job.response.authorization.version
+        view.row_filter_digest = digest_row_filter(job.response.authorization.row_filter)
         view.file = _describe_file(job.request, job.response)
         view.warnings = list(job.response.content.warnings)
     return view

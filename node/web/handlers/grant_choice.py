@@ -1,28 +1,45 @@
 """Chooses the grant for every request for data: queries, exports and service calls.
 
 1. The candidates are the grants on the dataset that have ever been in force for the application.
-   Suspended and ended ones count, so that no revocation moves it to another purpose.
-2. A request can narrow them by naming a purpose or a grant.
-3. If the remaining ones differ in one of the `DISTINGUISHING_TERMS`, the request is refused.
-4. Otherwise the oldest that can serve the request is chosen, so that a running application keeps
-   its grant. Emergency grants come last.
-5. If none can serve it, the closest is chosen, and the provider records its denial as usual.
+   Suspended and ended ones count, so that no revocation moves it to another purpose. One that its
+   consumer withdrew without using it does not, so that a mistake can be undone.
+2. A request can narrow them by naming a purpose, a description or a grant.
+3. Emergency grants count only if no ordinary one remains.
+4. If the remaining ordinary ones differ in one of the `DISTINGUISHING_TERMS`, the request is
+   refused. The digest of a row filter settles a difference in that term alone.
+5. Otherwise the oldest that can serve the request is chosen, so that a running application keeps
+   its grant.
+6. If none can serve it, the closest is chosen, and the provider records its denial as usual. No
+   grant with another description or row filter than the named one is ever chosen.
 """
 
+import json
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from contracts import application_grants
 from contracts.access_modes import find_query_refusal
-from contracts.catalogue import Query, QueryRefused, get_dataset, parse_query, source_fields
+from contracts.application_grants import DISTINGUISHING_TERMS
+from contracts.catalogue import (
+    Dataset,
+    Query,
+    QueryRefused,
+    get_dataset,
+    parse_query,
+    source_fields,
+)
 from contracts.consortium import find_retired_department_refusal
-from contracts.grants import Grant, find_limit_refusal, get_grant
+from contracts.grants import Grant, GrantRequest, find_limit_refusal, get_grant
 from contracts.limits import EXCHANGE_USAGE_MIN
+from contracts.row_filters import digest_row_filter
 from contracts.state import consumer_grants_list
 from node.gateway.exchange.consumer.client import encode_query
 from node.gateway.exchange.errors import ExchangeRefused
-from node.web.handlers.catch_up import is_invalid, read_with_catch_up
+from node.system.threads import in_thread
+from node.web.handlers.catch_up import catch_up, is_invalid, run_with_catch_up
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_directory import GrantName, find_held_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.scope import check_is_table, check_may_use, check_scope, may_see_grant
@@ -30,6 +47,12 @@ from node.web.tokens import Token
 
 RECENT_REQUESTS_MAX = 16
 """Number of a department's latest requests that are searched to explain a missing grant."""
+
+INLINE_GRANTS_MAX = 32
+"""More grants than these are read in a thread."""
+
+LISTED_MAX = 20
+"""Maximum number of grants in the text of an error. `candidates` has all."""
 
 
 class GrantSelector(NamedTuple):
@@ -47,6 +70,15 @@ class GrantSelector(NamedTuple):
     fields: tuple[str, ...]
     query: dict[str, Any] | None = None
     earlier_id: bytes | None = None
+    description: str | None = None
+    row_filter_digest: str | None = None
+
+
+class HeldGrant(NamedTuple):
+    """A grant, with its terms as an application last had them."""
+
+    grant: Grant
+    terms: GrantRequest
 
 
 async def choose_grant(
@@ -54,13 +86,41 @@ async def choose_grant(
 ) -> Grant:
     """Return the grant for a request, which need not be valid.
 
+    The choice is valid for the returned version only, so send the request with that version.
+
     Raises:
-        Problem: The token has no such grant, or the choice is ambiguous.
+        Problem: The token has no such grant, the choice is ambiguous, or the row filter differs.
     """
-    grant, _ = await read_with_catch_up(
+    grant, _ = await run_with_catch_up(
         department, lambda: _choose(department, token, selector), lambda choice: not choice[1]
     )
     return grant
+
+
+async def retry_if_amended[Result](
+    department: DepartmentContext,
+    token: Token,
+    selector: GrantSelector,
+    grant: Grant,
+    send: Callable[[Grant], Awaitable[Result]],
+) -> Result:
+    """Send a request under its chosen grant, and once more if that has a newer version.
+
+    Raises:
+        ExchangeRefused: As `send` does.
+        Problem: The newer version is not what the request names.
+    """
+    try:
+        return await send(grant)
+    except ExchangeRefused as error:
+        if error.code != "version-mismatch":
+            raise
+        await catch_up(department)
+        same_grant = selector._replace(grant_id=grant.grant_id.hex())
+        current = await choose_grant(department, token, same_grant)
+        if current.version == grant.version:
+            raise
+    return await send(current)
 
 
 def get_named_grant(department: DepartmentContext, token: Token, prefix: str) -> Grant:
@@ -73,23 +133,63 @@ def get_named_grant(department: DepartmentContext, token: Token, prefix: str) ->
     return grant
 
 
-def _choose(
+def is_counted(grant: Grant) -> bool:
+    """Return whether a grant is a candidate under rule 1."""
+    if grant.status == "withdrawn":
+        return grant.exchanges > 0
+    return grant.status not in ("requested", "refused")
+
+
+def list_differences(versions: Iterable[GrantRequest]) -> list[str]:
+    """Return the distinguishing terms in which any of these versions differ."""
+    rows = [[getattr(terms, name) for name in DISTINGUISHING_TERMS] for terms in versions]
+    columns = zip(DISTINGUISHING_TERMS, zip(*rows, strict=True), strict=False)
+    return [name for name, values in columns if len(set(values)) > 1]
+
+
+async def list_held_grants(
+    department: DepartmentContext, dataset: str, name: GrantName
+) -> list[HeldGrant]:
+    """Return the grants with a name, oldest first: all that count, and perhaps others."""
+    node = department.node
+    if name.description is None:
+        indexed = application_grants.list_application_grants(
+            node.executed_view(), department.name, dataset, name.application
+        )
+        # The ledger's index keeps only the last of the ended grants with the same terms. If that
+        # one is set aside, it may hide one that counts.
+        if len(indexed) <= application_grants.ENTRIES_MAX and all(
+            is_counted(grant) and grant.emergency is None for grant, _ in indexed
+        ):
+            return _select_held(department, [grant for grant, _ in indexed], name)
+    grant_ids = await department.grant_directory.find(node, department.name, dataset, name)
+
+    def read() -> list[HeldGrant]:
+        grants = filter(None, (get_grant(node.executed_view(), each) for each in grant_ids))
+        return _select_held(department, grants, name)
+
+    return read() if len(grant_ids) <= INLINE_GRANTS_MAX else await in_thread(read)
+
+
+def _select_held(
+    department: DepartmentContext, grants: Iterable[Grant], name: GrantName
+) -> list[HeldGrant]:
+    view = department.node.view()
+    held = [
+        HeldGrant(grant, terms)
+        for grant in grants
+        if (terms := find_held_terms(view, grant, name.application)) and name.matches(terms)
+    ]
+    return sorted(held, key=lambda each: (each.grant.requested.height, each.grant.grant_id))
+
+
+async def _choose(
     department: DepartmentContext, token: Token, selector: GrantSelector
 ) -> tuple[Grant, bool]:
     """Return the grant, and whether this node expects it to serve the request."""
-    view, now_ms = department.node.executed_view(), department.node.ledger_clock.now_ms()
+    now_ms = department.node.ledger_clock.now_ms()
     named = get_named_grant(department, token, selector.grant_id) if selector.grant_id else None
-    name = named.request.dataset_name if named else selector.dataset
-    if name is None:
-        raise Problem("invalid-request", "give `dataset` as publisher/name, or `grant_id`")
-    if selector.dataset not in (None, name):
-        raise Problem("grant-required", f"the named grant is for {name}, not {selector.dataset}")
-    check_scope(token, name)
-    dataset = get_dataset(view, *name.split("/"))
-    if dataset is None:
-        raise Problem("not-found", f"there is no dataset {name}")
-    if (retired := find_retired_department_refusal(view, dataset.publisher)) is not None:
-        raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
+    name, dataset = _get_dataset(department, token, selector, named)
     query: Query | None = None
     needed = set(selector.fields)
     if selector.query is not None:
@@ -105,6 +205,7 @@ def _choose(
         return [
             not may_see_grant(token, department.name, grant),
             selector.purpose not in (None, grant.request.purpose),
+            not _has_row_filter(grant.request, selector),
             not needed.issubset(grant.request.fields),
             query is not None and find_query_refusal(grant.request, query) is not None,
             grant.end_ms <= now_ms,
@@ -112,66 +213,155 @@ def _choose(
             find_limit_refusal(grant, EXCHANGE_USAGE_MIN, time_ms=now_ms) is not None,
         ]
 
-    candidates = [named] if named else _list_candidates(department, token, name, selector)
-    ranked = [(grant, list_obstacles(grant)) for grant in candidates]
-    grant, obstacles = min(ranked, key=lambda item: (item[1], item[0].emergency is not None))
+    candidates = [named] if named else await _list_candidates(department, token, name, selector)
+    ranked = []
+    for grant in candidates:
+        ranked.append((grant, list_obstacles(grant)))
+        if not any(ranked[-1][1]):
+            break
+    grant, obstacles = min(ranked, key=lambda item: item[1])
     check_may_use(department.name, token, grant)
+    _check_named_terms(grant, selector)
     return grant, not any(obstacles)
 
 
-def _list_candidates(
+def _get_dataset(
+    department: DepartmentContext, token: Token, selector: GrantSelector, named: Grant | None
+) -> tuple[str, Dataset]:
+    view = department.node.executed_view()
+    name = named.request.dataset_name if named else selector.dataset
+    if name is None:
+        raise Problem("invalid-request", "give `dataset` as publisher/name, or `grant_id`")
+    if selector.dataset not in (None, name):
+        raise Problem("grant-required", f"the named grant is for {name}, not {selector.dataset}")
+    check_scope(token, name)
+    dataset = get_dataset(view, *name.split("/"))
+    if dataset is None:
+        raise Problem("not-found", f"there is no dataset {name}")
+    if (retired := find_retired_department_refusal(view, dataset.publisher)) is not None:
+        raise refusal_problem(ExchangeRefused(retired.code, retired.detail))
+    return name, dataset
+
+
+def _has_row_filter(terms: GrantRequest, selector: GrantSelector) -> bool:
+    digest = selector.row_filter_digest
+    return digest is None or digest == digest_row_filter(terms.row_filter)
+
+
+def _check_named_terms(grant: Grant, selector: GrantSelector) -> None:
+    """Raise Problem unless a grant has the description and the row filter that a request names."""
+    terms, label = grant.request, f"grant {grant.grant_id.hex()[:16]}"
+    is_retry = grant.grant_id == selector.earlier_id
+    if selector.description not in (None, terms.description) and not is_retry:
+        raise Problem("grant-required", f"{label} has the description {_quote(terms.description)}")
+    if selector.row_filter_digest is not None and grant.status == "requested":
+        # The provider may know of a partial approval, which changes the filter but not the version.
+        raise refusal_problem(ExchangeRefused("grant-not-active", f"{label} is not approved yet"))
+    if not _has_row_filter(terms, selector):
+        digest = digest_row_filter(terms.row_filter)
+        raise Problem(
+            "row-filter-changed",
+            f"the row filter of {label}, version {grant.version}, has the digest {digest}",
+            code="row-filter-changed",
+            grant_id=grant.grant_id.hex(),
+            grant_version=grant.version,
+            row_filter_digest=digest,
+        )
+
+
+async def _list_candidates(
     department: DepartmentContext, token: Token, dataset: str, selector: GrantSelector
 ) -> list[Grant]:
-    """Apply rules 1 to 3, and return at least one grant, oldest first."""
-    view, consumer = department.node.executed_view(), department.name
-    indexed = application_grants.list_application_grants(view, consumer, dataset, token.application)
-    grants = [grant for grant, _ in indexed]
-    if len(grants) > application_grants.ENTRIES_MAX:
-        raise Problem("ambiguous-grant", f"there are too many grants on {dataset}; name the grant")
-    matching = [each for each in grants if selector.purpose in (None, each.request.purpose)]
-    if not matching:
-        requests = _list_recent_requests(department, token, dataset)
-        pending = [each for each in requests if each.request.purpose == selector.purpose]
-        if closest := pending[:1] or grants or requests[:1]:  # its denial says what is missing
+    """Apply rules 1 to 4, and return at least one grant, oldest first."""
+    name = GrantName(token.application, selector.purpose, selector.description)
+    if selector.earlier_id is not None:
+        # Any version counts, because the description may have been amended since the first attempt.
+        ids = await department.grant_directory.find(department.node, department.name, dataset, name)
+        earlier = get_grant(department.node.executed_view(), selector.earlier_id)
+        if earlier and earlier.grant_id in ids and may_see_grant(token, department.name, earlier):
+            return [earlier]
+    held = await list_held_grants(department, dataset, name)
+    counted = [each for each in held if is_counted(each.grant)]
+    if not counted:
+        return await _list_closest(department, token, dataset, name)
+    ordinary = [each for each in counted if each.grant.emergency is None]
+    differences = list_differences(each.terms for each in ordinary)
+    if selector.row_filter_digest is not None and differences == ["row_filter"]:
+        differences = []  # the digest ranks the candidates, and refuses any other filter
+    if differences:
+        raise _ambiguous_grant(department, token, [each.grant for each in ordinary], differences)
+    return [each.grant for each in ordinary or counted]
+
+
+async def _list_closest(
+    department: DepartmentContext, token: Token, dataset: str, name: GrantName
+) -> list[Grant]:
+    """Return grants whose denial says what is missing, or raise Problem if there is none."""
+    view, consumer = department.node.view(), department.name
+    held = await list_held_grants(department, dataset, GrantName(token.application))
+    if name.description is not None:
+        same = [each.grant for each in held if each.terms.description == name.description]
+        described = await list_held_grants(department, dataset, name)
+        if closest := [each.grant for each in described[-1:]] or same:
             return closest
-        caller = token.application or consumer
-        raise Problem("grant-required", f"{caller} has no approved grant on {dataset}")
-    visible = [each for each in matching if may_see_grant(token, consumer, each)]
-    if earlier := [each for each in visible if each.grant_id == selector.earlier_id]:
-        return earlier
-    if (
-        len(
-            {terms for grant, terms in indexed if selector.purpose in (None, grant.request.purpose)}
-        )
-        > 1
-    ):
-        raise _ambiguous_grant(dataset, matching, visible)
-    return matching
+    counted = [each.grant for each in held if is_counted(each.grant)]
+    grant_ids = view.list_items(consumer_grants_list(consumer, *dataset.split("/")))
+    recent = (get_grant(view, grant_id) for grant_id in grant_ids.latest(RECENT_REQUESTS_MAX))
+    requests = [each for each in recent if each and may_see_grant(token, consumer, each)]
+    detail = f"{token.application or consumer} has no approved grant on {dataset}"
+    if name.description is None:
+        pending = [each for each in requests if each.request.purpose == name.purpose]
+        if closest := pending[:1] or counted or requests[:1]:
+            return closest
+        raise Problem("grant-required", detail)
+    visible = [each for each in counted if may_see_grant(token, consumer, each)]
+    detail += f" with the description {_quote(name.description)}"
+    if visible:
+        detail += f"; it has {_format_grants(visible)}"
+    raise Problem("grant-required", detail, candidates=_describe_grants(visible))
 
 
-def _list_recent_requests(department: DepartmentContext, token: Token, dataset: str) -> list[Grant]:
-    view = department.node.view()
-    grant_ids = view.list_items(consumer_grants_list(department.name, *dataset.split("/")))
-    grants = (get_grant(view, grant_id) for grant_id in grant_ids.latest(RECENT_REQUESTS_MAX))
-    return [grant for grant in grants if grant and may_see_grant(token, department.name, grant)]
-
-
-def _ambiguous_grant(dataset: str, matching: list[Grant], visible: list[Grant]) -> Problem:
-    differences = (
-        term
-        for term in application_grants.DISTINGUISHING_TERMS
-        if len({getattr(each.request, term) for each in matching}) > 1
-    )
-    term = next(differences, "their former terms")
-    names = [f"{each.grant_id.hex()[:16]} ({each.request.purpose})" for each in visible]
-    if len(visible) < len(matching):
+def _ambiguous_grant(
+    department: DepartmentContext, token: Token, grants: list[Grant], differences: list[str]
+) -> Problem:
+    visible = [each for each in grants if may_see_grant(token, department.name, each)]
+    names = [_format_grants(visible)] if visible else []
+    if len(visible) < len(grants):
         names.append("a grant that no longer names this application")
-    missing = "purpose" if term == "purpose" else "grant"
+    term = differences[0]
+    advice = f"name the {term}"
+    if term not in ("purpose", "description"):
+        advice = "name the grant's ID, or amend the wanted grant's description and name that"
+    if differences == ["row_filter"]:
+        advice = f"send the row filter's digest, {advice}"
     return Problem(
         "ambiguous-grant",
-        f"the current and ended grants on {dataset} differ in {term.replace('_', ' ')}, so name "
-        f"the {missing}: {', '.join(names)}",
-        candidates=[
-            {"grant_id": each.grant_id.hex(), "purpose": each.request.purpose} for each in visible
-        ],
+        f"the current and ended grants on {grants[0].request.dataset_name} differ in "
+        f"{term.replace('_', ' ')}, so {advice}: {', '.join(names)}",
+        code="ambiguous-grant",
+        candidates=_describe_grants(visible),
     )
+
+
+def _format_grants(grants: list[Grant]) -> str:
+    names = [
+        f"{_quote(each.request.description)} ({each.request.purpose}, {each.grant_id.hex()[:16]})"
+        for each in grants[:LISTED_MAX]
+    ]
+    more = f" and {len(grants) - LISTED_MAX} more" if len(grants) > LISTED_MAX else ""
+    return ", ".join(names) + more
+
+
+def _describe_grants(grants: list[Grant]) -> list[dict[str, str]]:
+    return [
+        {
+            "grant_id": each.grant_id.hex(),
+            "purpose": each.request.purpose,
+            "description": each.request.description,
+        }
+        for each in grants
+    ]
+
+
+def _quote(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)

@@ -72,8 +72,15 @@ PROBLEMS: dict[str, ErrorCode] = {
     ),
     "ambiguous-grant": InvalidRequest(
         "The node does not choose between grants with different terms, even if some have ended.",
-        "Name the purpose (`purpose`, `--purpose` or the header Concordat-Purpose), or the grant's "
-        "ID instead of the dataset (`grant_id` or the header Concordat-Grant).",
+        "Name the grant's description (`description`, `--description` or the header "
+        "Concordat-Description), its purpose or its ID. If a grant was a mistake and has not been "
+        "used, a steward can withdraw it.",
+        status=409,
+    ),
+    "row-filter-changed": InvalidRequest(
+        "The grant's row filter is not the one on which the request insists.",
+        "Read the filter with `concordat grant show`. If the application's results are still right "
+        "under it, send the new `row_filter_digest`. Otherwise have a steward amend the grant.",
         status=409,
     ),
     "not-found": InvalidRequest(

@@ -5,7 +5,7 @@ import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import closing
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import msgspec
 from fastapi import Request, Response
@@ -25,10 +25,9 @@ from node.gateway.protocols.calls import parse_request
 from node.gateway.protocols.headers import is_digest, is_gzip, list_unforwarded_headers
 from node.gateway.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.gateway.protocols.rest import remove_base_path
-from node.web.handlers.catch_up import retry_if_amended
 from node.web.handlers.consent_url import exchange_problem
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_choice import GrantSelector, choose_grant
+from node.web.handlers.grant_choice import GrantSelector, choose_grant, retry_if_amended
 from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem, refusal_problem
 from node.web.http.authorization import get_department
@@ -44,16 +43,19 @@ INLINE_BODY_BYTES_MAX = 64 * 1024
 HEADER_LENGTH_MAX = 200
 """Maximum length of a header that the node reads itself, such as the case, in characters."""
 
+DESCRIPTION_LENGTH_MAX = 3_600
+"""Enough for a grant's description of 300 characters, percent-encoded."""
+
 _SANDBOX = (b"content-security-policy", b"sandbox; default-src 'none'; frame-ancestors 'none'")
 """Gives a service's HTML or SVG an origin of its own, without scripts or forms."""
 
 
-def get_header(request: Request, name: str) -> str:
+def get_header(request: Request, name: str, length_max: int = HEADER_LENGTH_MAX) -> str:
     """Return a header that is meant for the node, or "". Raises Problem if it is invalid."""
     values = request.headers.getlist(name) or [""]
     value = values[0].encode("latin-1").decode(errors="surrogateescape")
-    if len(values) > 1 or len(value) > HEADER_LENGTH_MAX or not is_printable(value):
-        detail = f"give {name} once, with at most {HEADER_LENGTH_MAX} printable characters in UTF-8"
+    if len(values) > 1 or len(value) > length_max or not is_printable(value):
+        detail = f"give {name} once, with at most {length_max} printable characters in UTF-8"
         raise Problem("invalid-call", detail)
     return value
 
@@ -118,12 +120,15 @@ async def call_service(
     if parsed.operation.effect == "write":
         write_headers["Idempotency-Key"] = _get_idempotency_key(request)
     key = write_headers.get("Idempotency-Key")
-    grant = await _choose_call_grant(request, token, dataset, parsed.operation.name, key)
+    selector = _build_selector(request, token, dataset, parsed.operation.name, key)
+    grant = await choose_grant(department, token, selector)
+    _check_operation(grant, parsed.operation.name)
 
     async def send(grant: Grant) -> DataResponse:
         call_request = CallRequest(
             grant_id=grant.grant_id,
-            purpose=_get_purpose(request) or grant.request.purpose,
+            grant_version=grant.version,
+            purpose=selector.purpose or grant.request.purpose,
             case=get_header(request, "Concordat-Case") or case,
             actor=token.name,
             official=get_header(request, "Concordat-Official") or official,
@@ -137,7 +142,7 @@ async def call_service(
 
     try:
         if parsed.operation.may_resend:
-            received = await retry_if_amended(department, grant, send)
+            received = await retry_if_amended(department, token, selector, grant, send)
         else:  # the grant may be amended after the service has executed the call
             received = await send(grant)
     except ExchangeRefused as error:
@@ -154,23 +159,36 @@ async def call_service(
     return response
 
 
-async def _choose_call_grant(
+def _build_selector(
     request: Request, token: Token, dataset: Dataset, operation: str, key: str | None
-) -> Grant:
+) -> GrantSelector:
     department, owner = get_department(request), derive_owner(token.application, token.name)
-    selector = GrantSelector(
+    return GrantSelector(
         dataset=f"{dataset.publisher}/{dataset.offer.name}",
         grant_id=get_header(request, "Concordat-Grant"),
         purpose=_get_purpose(request),
+        description=_get_description(request),
         fields=(operation,),
         earlier_id=department.writes.find_grant_id(owner, key) if key else None,
     )
-    grant = await choose_grant(department, token, selector)
+
+
+def _check_operation(grant: Grant, operation: str) -> None:
     if grant.status == "approved" and operation not in grant.request.fields:
         command = f"concordat grant amend {grant.grant_id.hex()[:16]} --add-field {operation}"
         detail = f"the grant lacks this operation. Your steward can ask for it with: {command}"
         raise Problem("denied", detail, code="field-not-granted")
-    return grant
+
+
+def _get_description(request: Request) -> str | None:
+    if "Concordat-Description" not in request.headers:
+        return None
+    encoded = get_header(request, "Concordat-Description", DESCRIPTION_LENGTH_MAX)
+    try:
+        return unquote(encoded, errors="strict")
+    except UnicodeDecodeError:
+        detail = "Concordat-Description must be percent-encoded UTF-8"
+        raise Problem("invalid-call", detail) from None
 
 
 def _get_purpose(request: Request) -> str | None:
@@ -228,6 +246,7 @@ def _build_response(
         *([(b"content-length", str(size_bytes).encode())] if has_body else []),
         (b"concordat-exchange", received.exchange_id.hex().encode()),
         (b"concordat-grant", received.authorization.grant_id.hex().encode()),
+        (b"concordat-grant-version", b"%d" % received.authorization.version),
         (b"concordat-receipt", received.receipt.record_id.hex().encode()),
         (b"x-accel-buffering", b"no"),
         _SANDBOX,

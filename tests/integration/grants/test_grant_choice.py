@@ -254,7 +254,9 @@ async def replaced_grants_do_not_accumulate(app: Application) -> None:
         assert await app.get_outcome("lookup") == "ambiguous-grant"
         assert await app.get_outcome("lookup", purpose=PURPOSE) == current
         await app.grant()
-        assert "too many grants" in (await app.send("lookup", purpose=PURPOSE)).text
+        assert await app.get_outcome("lookup", purpose=PURPOSE) == current
+        await app.grant(description="added after the index was full")
+        assert await app.get_outcome("lookup", purpose=PURPOSE) == "ambiguous-grant"
 
 
 async def every_request_body_with_a_grant_is_covered(app: Application) -> None:

@@ -11,7 +11,7 @@ import json
 import secrets
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -31,7 +31,13 @@ from contracts.exchanges import (
     derive_exchange_id,
     encode_actor,
 )
-from contracts.grants import Grant, find_grant_refusal, find_retirement_refusal, get_grant
+from contracts.grants import (
+    Grant,
+    GrantRequest,
+    find_grant_refusal,
+    find_retirement_refusal,
+    get_grant,
+)
 from contracts.ledger_reader import read_item
 from contracts.periods import period_of
 from contracts.refusals import Refusal
@@ -104,6 +110,7 @@ class DataRequest:
         id_token: ID token of a data subject who requests their access log; otherwise empty.
         application: The token's application, or None for a steward and for My data.
         access_log_period: The requested period of that access log.
+        grant_version: If set, the request is sent under no other version.
     """
 
     grant_id: bytes
@@ -116,6 +123,7 @@ class DataRequest:
     id_token: str = ""
     application: str | None = None
     access_log_period: int | None = None
+    grant_version: int | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +132,7 @@ class CallRequest:
 
     Attributes:
         traceparent: Passed to the service if it is valid (W3C Trace Context §3.2).
+        grant_version: If set, the call is sent under no other version.
     """
 
     grant_id: bytes
@@ -134,6 +143,7 @@ class CallRequest:
     application: str | None
     parsed: ParsedRequest
     traceparent: str = ""
+    grant_version: int | None = None
 
 
 def derive_owner(application: str | None, token_name: str) -> str:
@@ -413,6 +423,7 @@ class Consumer:
             receipt, header.receipt_record, content.outcome_record
         )
         self.acknowledger.acknowledge(request.grant_id, acknowledgement)
+        terms = self._get_served_terms(kind.grant)
         verified = VerifiedReceipt(
             record_id=header.receipt_record,
             height=location.height,
@@ -424,11 +435,22 @@ class Consumer:
         )
         return DataResponse(
             exchange_id=request.exchange_id,
-            authorization=Authorization(request.grant_id, request.grant_version, header.consents),
+            authorization=Authorization(
+                request.grant_id, request.grant_version, terms.row_filter, header.consents
+            ),
             receipt=verified,
             content=content,
             result=result,
         )
+
+    def _get_served_terms(self, sent_under: Grant) -> GrantRequest:
+        """Return the terms that the provider applied, once this node has the receipt."""
+        if sent_under.status != "requested":
+            return sent_under.request
+        # This node did not know of the approval yet, which may have narrowed the same version.
+        grant = self.get_grant(sent_under.grant_id)
+        _check_version(grant, sent_under.version)
+        return grant.request
 
     def _store_copy(
         self, grant: Grant, header: ReleaseHeader, period: int
@@ -496,7 +518,7 @@ class Consumer:
 
     def check_grant_locally(self, authorization: Authorization) -> None:
         """Like `check_grant_valid`, but against this node's state, which may be stale."""
-        grant_id, version, consents = authorization
+        grant_id, version, _, consents = authorization
         view = self._node.executed_view()
         now_ms = self._node.ledger_clock.now_ms()
         grant = get_grant(view, grant_id)
@@ -600,6 +622,7 @@ class Consumer:
         self, caller: DataRequest | CallRequest, grant: Grant, fields: tuple[str, ...], query: bytes
     ) -> ExchangeRequest:
         """Build what all attempts of a request have in common."""
+        _check_version(grant, caller.grant_version)
         unset = bytes(32)
         return ExchangeRequest(
             version=1,
@@ -650,6 +673,11 @@ class Consumer:
             nonce=nonce,
         )
         return restrict_to_rules(request, self._node.rules), entry  # before any commitment to it
+
+
+def _check_version(grant: Grant, version: int | None) -> None:
+    if version not in (None, grant.version):
+        raise ExchangeRefused("version-mismatch", f"the current version is {grant.version}")
 
 
 def _to_refusal(error: BaseException) -> ExchangeRefused:

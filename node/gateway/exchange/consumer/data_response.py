@@ -5,16 +5,22 @@ from typing import NamedTuple
 
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import Acknowledgement
+from contracts.row_filters import RowFilter
 from contracts.services import ResponseHead
 from node.gateway.exchange.messages import CHUNK, Chunk
 from node.gateway.exchange.spool import SpooledResult
 
 
 class Authorization(NamedTuple):
-    """The grant version and the consents that must stay valid while data is delivered."""
+    """The grant version and the consents that must stay valid while data is delivered.
+
+    Attributes:
+        row_filter: That of the version.
+    """
 
     grant_id: bytes
     version: int
+    row_filter: RowFilter
     consents: ConsentSet = NO_CONSENTS
 
 

@@ -174,7 +174,7 @@ class WriteSender:
             ExchangeRefused: The grant has ended or was amended, or the spool is full.
             StoreCorrupt: The response cannot be read.
         """
-        authorization = Authorization(entry.grant_id, entry.version)
+        authorization = Authorization(entry.grant_id, entry.version, row_filter=())
         await self._consumer.check_grant_valid(authorization, timeout_s=self._timeout_s)
         grant = self._consumer.get_grant(entry.grant_id)
         if grant.voided != entry.voided and await in_thread(

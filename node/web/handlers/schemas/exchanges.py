@@ -23,6 +23,8 @@ class ExchangeRequestBody(RequestModel):
         dataset: As publisher/name. The node chooses the application's grant on it.
         grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
         purpose: Selects among the grants. A grant for another purpose is denied.
+        description: Selects the grant with exactly this description, and never another.
+        row_filter_digest: The request is refused unless the grant's row filter has this digest.
         query: See docs/reference/http-api.md.
         fields: Null means all granted fields.
         actor: Pseudonym of the acting official. Only an `app` token may state one.
@@ -31,6 +33,8 @@ class ExchangeRequestBody(RequestModel):
     dataset: DatasetName | None = None
     grant_id: ShortId | None = None
     purpose: TermName | None = None
+    description: str | None = Field(None, max_length=300)
+    row_filter_digest: Hex32 | None = None
     case: str = Field(min_length=1, max_length=200)
     query: dict[str, Any] = Field(default_factory=dict)
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
@@ -41,6 +45,8 @@ class ExchangeResult(BaseModel):
     """Verified data, and the location of its receipt.
 
     Attributes:
+        grant_version: The version under which the provider served the rows.
+        row_filter_digest: The digest of that version's row filter, even if it is empty.
         next: `start` for the next page of a large result, under the same receipt.
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens its commitment to the fields and the query.
@@ -48,6 +54,8 @@ class ExchangeResult(BaseModel):
 
     exchange_id: Hex32
     grant_id: Hex32
+    grant_version: int
+    row_filter_digest: Hex32
     fields: list[str]
     rows: list[list[str | int | bool | None]]
     receipt_record: Hex32

@@ -25,6 +25,8 @@ class ExportRequestBody(RequestModel):
         dataset: As publisher/name. The node chooses the application's grant on it.
         grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
         purpose: Selects among the grants. A grant for another purpose is denied.
+        description: Selects the grant with exactly this description, and never another.
+        row_filter_digest: The request is refused unless the grant's row filter has this digest.
         fields: Null means all granted fields.
         since: A value of the dataset's change column. Exports only the rows changed since then.
         actor: Pseudonym of the acting official. Only an `app` token may state one.
@@ -33,6 +35,8 @@ class ExportRequestBody(RequestModel):
     dataset: DatasetName | None = None
     grant_id: ShortId | None = None
     purpose: TermName | None = None
+    description: str | None = Field(None, max_length=300)
+    row_filter_digest: Hex32 | None = None
     case: str = Field(min_length=1, max_length=200)
     format: Literal["parquet", "csv"]
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
@@ -67,6 +71,9 @@ class ExportView(BaseModel):
     """An export job.
 
     Attributes:
+        grant_version: The version under which the provider served the file. Null unless the job
+            is ready.
+        row_filter_digest: The digest of that version's row filter. Null unless the job is ready.
         state: `preparing` while the provider reads its source and has the receipt certified,
             `transferring` while this node receives the file, then `ready` or `failed`.
         received_bytes: How much of the file this node has received.
@@ -80,6 +87,8 @@ class ExportView(BaseModel):
 
     export_id: Hex32
     grant_id: Hex32
+    grant_version: int | None
+    row_filter_digest: Hex32 | None
     state: Literal["preparing", "transferring", "ready", "failed"]
     received_bytes: int = Field(json_schema_extra={"format": "int64"})
     total_bytes: int | None = Field(json_schema_extra={"format": "int64"})

@@ -24,7 +24,7 @@ def build_response(exchange_id: bytes, result: SpooledResult) -> DataResponse:
     )
     return DataResponse(
         exchange_id=exchange_id,
-        authorization=Authorization(ZERO, 1),
+        authorization=Authorization(ZERO, 1, ()),
         receipt=receipt,
         content=VerifiedContent(ROWS_MEDIA_TYPE),
         result=result,
