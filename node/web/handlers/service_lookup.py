@@ -11,7 +11,8 @@ from node.replication.runtime.node import Node
 from node.system.threads import in_thread
 from node.web.handlers.catch_up import read_with_catch_up
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_choice import get_named_grant
+from node.web.handlers.grant_choice import get_named_grant, is_counted, list_held_grants
+from node.web.handlers.grant_directory import GrantName
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_scope
 from node.web.tokens import Token
@@ -40,6 +41,11 @@ def _was_granted(department: DepartmentContext, token: Token, dataset: Dataset, 
     return token.covers(name) and bool(grants)
 
 
+async def _has_grant(department: DepartmentContext, dataset: Dataset, name: GrantName) -> bool:
+    held = await list_held_grants(department, f"{dataset.publisher}/{dataset.offer.name}", name)
+    return any(is_counted(each.grant) for each in held)
+
+
 class XRoadIndex:
     """Resolves X-Road identifiers, for which the ledger's state has no index.
 
@@ -54,7 +60,12 @@ class XRoadIndex:
         self._lock = asyncio.Lock()
 
     async def resolve(
-        self, department: DepartmentContext, token: Token, xroad_id: str, named_grant: str
+        self,
+        department: DepartmentContext,
+        token: Token,
+        xroad_id: str,
+        named_grant: str,
+        description: str | None,
     ) -> list[Dataset]:
         """Return the services with an identifier on which a token has a grant. Never empty.
 
@@ -71,6 +82,9 @@ class XRoadIndex:
             found = find()
         if not found:
             raise Problem("not-found", "this token has no grant on a service with this X-Road ID")
+        if len(found) > 1:
+            name = GrantName(token.application, description=description)
+            found = [each for each in found if await _has_grant(department, each, name)] or found
         view = department.node.executed_view()
         if len({dataset.publisher for dataset in found}) > 1:
             raise ambiguous_xroad_id(found)
@@ -109,5 +123,6 @@ def ambiguous_xroad_id(claimants: list[Dataset]) -> Problem:
     names = ", ".join(f"{dataset.publisher}/{dataset.offer.name}" for dataset in claimants)
     return Problem(
         "invalid-call",
-        f"{names} have the same X-Road ID; limit the token to one, or send Concordat-Grant",
+        f"{names} have the same X-Road ID; limit the token to one, or send Concordat-Description "
+        "or Concordat-Grant",
     )

@@ -167,7 +167,7 @@ def _build_selector(
         dataset=f"{dataset.publisher}/{dataset.offer.name}",
         grant_id=get_header(request, "Concordat-Grant"),
         purpose=_get_purpose(request),
-        description=_get_description(request),
+        description=get_description(request),
         fields=(operation,),
         earlier_id=department.writes.find_grant_id(owner, key) if key else None,
     )
@@ -180,7 +180,8 @@ def _check_operation(grant: Grant, operation: str) -> None:
         raise Problem("denied", detail, code="field-not-granted")
 
 
-def _get_description(request: Request) -> str | None:
+def get_description(request: Request) -> str | None:
+    """Return the description by which a call names its grant. Raises Problem if it is invalid."""
     if "Concordat-Description" not in request.headers:
         return None
     encoded = get_header(request, "Concordat-Description", DESCRIPTION_LENGTH_MAX)

@@ -123,6 +123,10 @@ async def xroad_id_cannot_be_captured(harness: ServicePair) -> None:
     response = await harness.http.get(url, headers=scoped)
     assert error_of(response) == (403, "grant-revoked")
     assert response.headers["x-road-error"] == "Server.ServerProxy.AccessDenied"
+    await harness.grant(description="own")
+    await pair.consumer.node.read_barrier(timeout_s=10)
+    response = await harness.http.get(url, headers={"Concordat-Description": "own"})
+    assert response.headers["concordat-grant"] == harness.grant_id.hex()
 
 
 async def download_stops_when_its_grant_is_revoked(harness: ServicePair) -> None:

@@ -16,7 +16,13 @@ from node.web.handlers.problems import Problem
 from node.web.handlers.service_lookup import XRoadIndex, ambiguous_xroad_id, get_service
 from node.web.http.authorization import App, DepartmentDep
 from node.web.http.routes.soap import get_wsdl
-from node.web.http.service_calls import call_service, get_header, parse_call, read_request
+from node.web.http.service_calls import (
+    call_service,
+    get_description,
+    get_header,
+    parse_call,
+    read_request,
+)
 
 router = APIRouter(include_in_schema=False)
 
@@ -57,7 +63,8 @@ async def call_by_xroad_id(request: Request, department: DepartmentDep, token: A
     claimed = {name: get_header(request, name) for name in _XROAD_HEADERS}
     index: XRoadIndex = request.app.state.xroad_index
     xroad_id = "/".join(codes)
-    found = await index.resolve(department, token, xroad_id, get_header(request, "Concordat-Grant"))
+    grant = get_header(request, "Concordat-Grant")
+    found = await index.resolve(department, token, xroad_id, grant, get_description(request))
     if len(found) > 1:
         raise ambiguous_xroad_id(found)
     request_id = str(uuid.uuid4())

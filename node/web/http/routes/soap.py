@@ -13,7 +13,13 @@ from node.web.handlers.service_files import get_description_file
 from node.web.handlers.service_lookup import XRoadIndex, ambiguous_xroad_id
 from node.web.http.admission import XROAD_SOAP_PATH
 from node.web.http.authorization import App, DepartmentDep
-from node.web.http.service_calls import call_service, get_header, parse_call, read_request
+from node.web.http.service_calls import (
+    call_service,
+    get_description,
+    get_header,
+    parse_call,
+    read_request,
+)
 
 router = APIRouter(include_in_schema=False)
 
@@ -31,7 +37,9 @@ async def call_by_xroad_header(request: Request, department: DepartmentDep, toke
         raise Problem("invalid-call", detail)
     index: XRoadIndex = request.app.state.xroad_index
     grant = get_header(request, "Concordat-Grant")
-    services = await index.resolve(department, token, message.xroad.provider, grant)
+    services = await index.resolve(
+        department, token, message.xroad.provider, grant, get_description(request)
+    )
     offering = [
         each
         for each in services
