@@ -1,5 +1,7 @@
 """Submits a record about a grant, and prints its status and the next step."""
 
+import shlex
+import sys
 from datetime import tzinfo
 from typing import Any
 
@@ -15,7 +17,9 @@ from cli.output import (
     CommandError,
     console,
 )
+from cli.prompts import confirm_on_terminal
 from cli.write_options import Writer
+from common.terms.grant_warnings import AMBIGUITY_CODE
 
 NEXT_ACTION_COMMANDS = {
     "decide": "grant approve",
@@ -40,6 +44,8 @@ def submit_grant_record(
         grant_id: None if this record creates the grant.
         amended: The grant before this record, if that is an amendment.
     """
+    if path == "/v1/grants" or amended is not None:
+        _confirm_ambiguity(writer, path, body)
     result = writer.post(path, body)
     if result is None:
         return
@@ -73,7 +79,21 @@ def submit_grant_record(
                 "during a suspension."
             )
     elif details["allows_exchange"]:
-        console.print(f"next: {details['consumer']} {_describe_use(writer.client, details)}")
+        use = _describe_use(writer.client, details)
+        console.print(f"next: {details['consumer']} {use}", markup=False)
+
+
+def _confirm_ambiguity(writer: Writer, path: str, body: Any) -> None:
+    """On a terminal, ask before terms are signed that would stop an application. Raises Abort."""
+    if writer.dry_run or not (
+        writer.output.is_table and sys.stdin.isatty() and sys.stdout.isatty()
+    ):
+        return
+    preview = writer.client.write("POST", path, body, dry_run=True)
+    if warnings := [each for each in preview.get("warnings", ()) if AMBIGUITY_CODE in each]:
+        for warning in warnings:
+            writer.output.note(f"warning: {warning}")
+        confirm_on_terminal("Submit it anyway?")
 
 
 def _describe_use(client: Client, details: dict[str, Any]) -> str:
@@ -85,6 +105,10 @@ def _describe_use(client: Client, details: dict[str, Any]) -> str:
     if dataset["service"]:
         return f"calls the service at /v1/services/{name} on its own node"
     command = f"concordat exchange get {name} --purpose {details['purpose']}"
+    if details["emergency"] is not None:  # an ordinary grant would take precedence
+        command = f"concordat exchange get {details['grant_id'][:16]}"
+    elif details["description"] and "row_filter_digest" in details:  # 0.5.0 knows neither
+        command += f" --description {shlex.quote(details['description'])}"
     query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
     return f"gets data: {command} --case CASE {query}"
 

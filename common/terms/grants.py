@@ -62,7 +62,7 @@ class GrantDescriber:
         _ = self.language
         others = {_("Until now"): current, _("Originally requested"): requested}
         baselines = {caption: self._describe(each) for caption, each in others.items() if each}
-        warnings = list_warnings(_, terms, self.nested_fields)
+        warnings = list_warnings(_, terms, self.nested_fields, current=current, requested=requested)
         return warnings + compare(_, self._describe(terms), baselines)
 
     def _describe(self, terms: GrantRequest) -> dict[str, Value]:

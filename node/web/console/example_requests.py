@@ -35,13 +35,17 @@ def build_example_requests(
     """Return a command for each access mode that the grant allows. It reads a token from $TOKEN.
 
     Args:
-        needs_id: Whether the dataset and the purpose could select another grant.
+        needs_id: Whether the dataset, the purpose and the description could select another grant.
     """
     selector = {"dataset": grant.request.dataset_name, "purpose": grant.request.purpose}
-    header = f"Concordat-Purpose: {grant.request.purpose}"
-    if needs_id:
+    headers = [f"Concordat-Purpose: {grant.request.purpose}"]
+    description = grant.request.description
+    if needs_id or not _HARMLESS.fullmatch(description):
         selector["grant_id"] = grant.grant_id.hex()
-        header = f"Concordat-Grant: {grant.grant_id.hex()}"
+        headers = [f"Concordat-Grant: {grant.grant_id.hex()}"]
+    elif description:
+        selector["description"] = description
+        headers.append(f"Concordat-Description: {quote(description, safe='')}")
     if dataset.offer.delivery != "nodes" or dataset.is_access_log:
         return {}
     if dataset.service is not None:
@@ -51,7 +55,7 @@ def build_example_requests(
             return {}
         operation = min(harmless, key=lambda each: (each.effect == "write", each.method != "GET"))
         url = f"{node_url}/v1/services/{grant.request.dataset_name}"
-        return {"call": _build_call(dataset.service, operation, url, header)}
+        return {"call": _build_call(dataset.service, operation, url, headers)}
 
     def post(path: str, **members: object) -> str:
         body = json.dumps({**selector, "case": "TEST-1", **members})
@@ -87,8 +91,8 @@ def _is_harmless(operation: Operation) -> bool:
     return all(map(_HARMLESS.fullmatch, texts))
 
 
-def _build_call(service: Service, operation: Operation, url: str, header: str) -> str:
-    options: list[tuple[str, ...]] = [("-H", header)]
+def _build_call(service: Service, operation: Operation, url: str, headers: list[str]) -> str:
+    options: list[tuple[str, ...]] = [("-H", header) for header in headers]
     if operation.effect == "write":
         options.append(("-H", "Idempotency-Key: TEST-1"))
     if service.protocol == "soap":

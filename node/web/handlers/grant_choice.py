@@ -39,7 +39,8 @@ from node.gateway.exchange.errors import ExchangeRefused
 from node.system.threads import in_thread
 from node.web.handlers.catch_up import catch_up, is_invalid, run_with_catch_up
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_directory import GrantName, find_held_terms
+from node.web.handlers.grant_directory import GrantName
+from node.web.handlers.grant_versions import find_held_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.scope import check_is_table, check_may_use, check_scope, may_see_grant

@@ -5,18 +5,18 @@ one is built from the department's whole list of grants, and then follows the ne
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from contracts.emergencies import EmergencyStart
-from contracts.grants import Grant, GrantAmend, GrantRequest, get_grant
+from contracts.grants import GrantRequest, get_grant
 from contracts.state import consumer_grants_list, grant_events_list
 from node.replication.runtime.node import Node
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.system.threads import in_thread
+from node.web.handlers.grant_versions import REQUEST_KINDS, get_requested_terms
 
 DATASETS_MAX = 1_024
 """Maximum number of indexed datasets. The least recently used one is indexed again when needed."""
@@ -26,8 +26,6 @@ INLINE_LEAVES_MAX = 64
 
 INCREMENTAL_LEAVES_MAX = 20_000
 """Number of new leaves above which indexing a dataset again is faster than reading them."""
-
-_KINDS = ("grant.request", "grant.amend", "emergency.start")
 
 
 class GrantName(NamedTuple):
@@ -73,9 +71,10 @@ class GrantDirectory:
         if len(leaves) > INCREMENTAL_LEAVES_MAX:
             self._indexes.clear()
         if leaves and self._indexes:
-            found = _select_versions(view.iter_records(leaves, kinds=_KINDS), consumer)
-            is_short = len(leaves) <= INLINE_LEAVES_MAX
-            for grant_id, terms in found if is_short else await in_thread(list, found):
+            found = _select_versions(view.iter_records(leaves, kinds=REQUEST_KINDS), consumer)
+            if len(leaves) > INLINE_LEAVES_MAX:
+                found = iter(await in_thread(list, found))
+            for grant_id, terms in found:
                 if (index := self._indexes.get(terms.dataset_name)) is not None:
                     _add(index, grant_id, terms)
         self._tree_size = leaves.stop
@@ -91,19 +90,17 @@ def _build_index(node: Node, consumer: str, dataset: str) -> _Index:
             _add(index, grant_id, grant.request)
             if grant.versions > 1:
                 records = view.listed_records(grant_events_list(grant_id))
-                for _, terms in _select_versions(iter(records), consumer):
+                for _, terms in _select_versions(records, consumer):
                     _add(index, grant_id, terms)
     return index
 
 
 def _select_versions(
-    records: Iterator[StoredRecord], consumer: str
+    records: Iterable[StoredRecord], consumer: str
 ) -> Iterator[tuple[bytes, GrantRequest]]:
     for record in records:
-        if record.header.department == consumer and record.header.kind in _KINDS:
-            body = record.body
-            terms = body.request if isinstance(body, GrantAmend | EmergencyStart) else body
-            yield record.grant_ids[0], terms
+        if record.header.department == consumer and record.header.kind in REQUEST_KINDS:
+            yield record.grant_ids[0], get_requested_terms(record)
 
 
 def _add(index: _Index, grant_id: bytes, terms: GrantRequest) -> None:
@@ -111,23 +108,3 @@ def _add(index: _Index, grant_id: bytes, terms: GrantRequest) -> None:
         for purpose in (None, terms.purpose):
             for description in (None, terms.description):
                 index.setdefault(GrantName(application, purpose, description), {})[grant_id] = None
-
-
-def find_held_terms(view: LedgerView, grant: Grant, application: str | None) -> GrantRequest | None:
-    """Return a grant's terms as an application last had them, or None if it never did.
-
-    Version 1 counts even if it was not approved.
-    """
-    if application in (None, *grant.request.applications):
-        return grant.request
-    if grant.version == 1:
-        return None
-    versions: list[GrantRequest | None] = []
-    for record in view.listed_records(grant_events_list(grant.grant_id)):
-        if record.header.kind in ("grant.refuse", "grant.retract", "grant.forbid"):
-            versions[-1] = None  # at most one version is pending at a time
-        versions += (terms for _, terms in _select_versions(iter([record]), grant.consumer))
-    for number, terms in reversed(list(enumerate(versions[: grant.version], 1))):
-        if terms is not None and application in terms.applications:
-            return view.read_grant_terms(grant, number)
-    return None

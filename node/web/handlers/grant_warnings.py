@@ -1,46 +1,156 @@
-"""Finds the warnings (`common.terms.grant_warnings`) for the responses of the HTTP API."""
+"""Finds the warnings (`common.terms.grant_warnings`) for the HTTP API and the console."""
+
+from collections.abc import Mapping, Sequence
 
 from common.i18n import Language
-from common.terms.grant_warnings import list_warnings
+from common.terms.grant_warnings import Distinction, list_warnings, warn_of_other_grant
+from common.terms.rows import Row
 from contracts.catalogue import get_dataset
 from contracts.emergencies import EmergencyConfirm, EmergencyStart
-from contracts.grants import GrantAmend, GrantApprove, GrantRequest, get_grant, intersect_approval
+from contracts.grants import GrantAmend, GrantApprove, GrantRequest, get_grant
 from contracts.registry import decode_body
 from contracts.state import View
 from ledger.records import Record
+from node.replication.storage.ledger_view import LedgerView
+from node.system.threads import in_thread
+from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_choice import is_counted, list_differences
+from node.web.handlers.grant_directory import GrantName
+from node.web.handlers.grant_versions import (
+    GrantVersion,
+    find_held_terms,
+    list_versions,
+    narrow_terms,
+)
+
+_ENGLISH = Language("en")
 
 
-def list_terms_warnings(view: View, terms: GrantRequest) -> list[str]:
-    """Return the warnings about a version of a grant, in English."""
+def list_terms_warnings(
+    view: View,
+    terms: GrantRequest,
+    *,
+    current: GrantRequest | None = None,
+    requested: GrantRequest | None = None,
+) -> list[str]:
+    """Return the warnings about a version of a grant, in English. See `list_warnings`."""
     dataset = get_dataset(view, terms.provider, terms.dataset)
     nested_fields = () if dataset is None else dataset.nested_fields
-    return [row.text for row in list_warnings(Language("en"), terms, nested_fields)]
+    rows = list_warnings(_ENGLISH, terms, nested_fields, current=current, requested=requested)
+    return [row.text for row in rows]
 
 
-def list_record_warnings(view: View, record: Record) -> list[str]:
+async def list_record_warnings(department: DepartmentContext, record: Record) -> list[str]:
     """Return the warnings about the terms that a valid record requests or approves, if any.
 
-    Args:
-        view: The state before or after the record.
+    The result is the same before and after the record is executed.
     """
-    terms = _find_terms(view, record)
-    return [] if terms is None else list_terms_warnings(view, terms)
-
-
-def _find_terms(view: View, record: Record) -> GrantRequest | None:
     if not record.header.kind.startswith(("grant.", "emergency.")):
-        return None
-    body = decode_body(record.header)
-    if isinstance(body, GrantRequest):
-        return body
+        return []
+    view, body = department.node.view(), decode_body(record.header)
+    grant_id, terms, current = getattr(body, "grant_id", record.record_id), body, None
     if isinstance(body, GrantAmend | EmergencyStart):
-        return body.request
-    if not isinstance(body, GrantApprove | EmergencyConfirm):
-        return None
-    grant = get_grant(view, body.grant_id)
-    if grant is None:
-        return None
-    if isinstance(body, GrantApprove) and body.part is not None:
-        narrowed = intersect_approval(grant.allowed_terms, body.part)
-        return None if isinstance(narrowed, str) else narrowed
-    return grant.allowed_terms
+        terms = body.request
+    if isinstance(body, GrantAmend | GrantApprove | EmergencyConfirm):
+        grant = get_grant(view, grant_id)
+        versions = [] if grant is None else await in_thread(list_versions, view, grant)
+        if not isinstance(body, GrantAmend):
+            return _list_approval_warnings(view, versions, body)
+        ids = [each.record_id for each in versions] + [record.record_id]
+        current = _get_last_approved(versions[: ids.index(record.record_id)])
+    if not isinstance(terms, GrantRequest):
+        return []
+    rows = await list_choice_warnings(
+        department,
+        _ENGLISH,
+        terms,
+        grant_id=grant_id,
+        current=current,
+        is_emergency=isinstance(body, EmergencyStart),
+    )
+    return [row.text for row in rows] + list_terms_warnings(view, terms, current=current)
+
+
+def _list_approval_warnings(
+    view: View, versions: list[GrantVersion], body: GrantApprove | EmergencyConfirm
+) -> list[str]:
+    number, part = (body.version, body.part) if isinstance(body, GrantApprove) else (1, None)
+    if number > len(versions):  # not durable here yet
+        return []
+    version = versions[number - 1]
+    return list_terms_warnings(
+        view,
+        narrow_terms(view, version.allowed, part),
+        current=_get_last_approved(versions[: number - 1]),
+        requested=version.requested,
+    )
+
+
+def _get_last_approved(versions: list[GrantVersion]) -> GrantRequest | None:
+    return next((each.allowed for each in reversed(versions) if each.approval is not None), None)
+
+
+async def list_choice_warnings(
+    department: DepartmentContext,
+    language: Language,
+    terms: GrantRequest,
+    *,
+    grant_id: bytes = b"",
+    current: GrantRequest | None = None,
+    is_emergency: bool = False,
+) -> list[Row]:
+    """Warn of each application that will have to name more in its requests (`grant_choice`).
+
+    Args:
+        grant_id: The grant that has or will have `terms`, if it exists.
+        current: The version that an amendment replaces.
+    """
+    node, rows = department.node, []
+    for application in terms.applications:
+        name = GrantName(application)
+        descriptions = {None, terms.description, (current or terms).description}
+        names = [name, *(GrantName(application, terms.purpose, each) for each in descriptions)]
+        others: dict[GrantName, list[bytes]] = {}
+        for each in names:
+            ids = await department.grant_directory.find(
+                node, department.name, terms.dataset_name, each
+            )
+            others[each] = [other for other in reversed(ids) if other != grant_id]
+        if not others[name]:
+            continue
+        found = await in_thread(_find_rival, node.view(), others, name, terms, is_emergency)
+        if found and current is not None and application in current.applications:
+            before = await in_thread(_find_rival, node.view(), others, name, current, False)
+            if before and before[0] >= found[0]:
+                continue
+        if found:
+            rows.append(warn_of_other_grant(language, application, *found, is_emergency))
+    return rows
+
+
+def _find_rival(
+    view: LedgerView,
+    others: Mapping[GrantName, Sequence[bytes]],
+    application: GrantName,
+    terms: GrantRequest,
+    is_emergency: bool,
+) -> tuple[Distinction, GrantRequest] | None:
+    """Return the other ordinary grant that is hardest to tell from `terms`, and what it takes."""
+    same_purpose = application._replace(purpose=terms.purpose)
+    for distinction, name in (
+        (Distinction.GRANT_ID, same_purpose._replace(description=terms.description)),
+        (Distinction.DESCRIPTION, same_purpose),
+        (Distinction.PURPOSE, application),
+    ):
+        for grant in filter(None, (get_grant(view, each) for each in others[name])):
+            # A pending request counts, because nobody is warned again when it is approved.
+            is_pending = grant.status == "requested" and not is_emergency
+            if grant.emergency is None and (is_counted(grant) or is_pending):
+                held = find_held_terms(view, grant, name.application)
+                if (
+                    held
+                    and name.matches(held)
+                    and (is_emergency or list_differences((held, terms)))
+                ):
+                    return distinction, held
+    return None

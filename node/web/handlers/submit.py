@@ -182,7 +182,10 @@ async def submit(
     if record.header.kind == "consortium.propose":
         return await _submit_proposal(department, record, sender, wait=wait, dry_run=dry_run)
     if dry_run:
-        return dry_run_record(department, record)
+        result = dry_run_record(department, record)
+        if result.allowed:
+            result.warnings = await list_record_warnings(department, record)
+        return result
     grant_id = None
     if record.header.kind in GRANT_STOPPING_KINDS and dry_run_record(department, record).allowed:
         body = decode_body(record.header)
@@ -226,7 +229,7 @@ async def _submit(
             height=outcome.height,
             leaf_index=outcome.leaf_index,
             certified=department.node.events.certified_height >= outcome.height,
-            warnings=list_record_warnings(department.node.view(), record),
+            warnings=await list_record_warnings(department, record),
         )
     if isinstance(outcome, OutcomeUnknown):
         raise Problem(
@@ -287,9 +290,7 @@ def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResul
     """Check whether the next block would accept the record."""
     refusal = department.node.replica.find_record_refusal(record)
     if refusal is None:
-        return DryRunResult(
-            allowed=True, warnings=list_record_warnings(department.node.view(), record)
-        )
+        return DryRunResult(allowed=True)
     return DryRunResult(
         allowed=False,
         code=refusal.code,

@@ -44,7 +44,10 @@ async def paste(pair: node_pair.Pair, grant_id: bytes, value: str = "VALUE") -> 
 def test_each_access_mode_of_a_table(tmp_path: Path) -> None:
     async def scenario(pair: node_pair.Pair) -> None:
         for mode in TABLE_MODES:
-            grant_id = await node_pair.create_grant(pair, modes=(mode,), fields=("born", "name"))
+            description = "it's; id" if mode == "search" else f"住房 {mode}"
+            grant_id = await node_pair.create_grant(
+                pair, modes=(mode,), fields=("born", "name"), description=description
+            )
             response = json.loads(await paste(pair, grant_id, "SYN-0001"))
             assert ("export_id" if mode == "export" else "rows") in response
 
@@ -77,7 +80,7 @@ def test_soap_call_passes_the_providers_text_through_the_shell(tmp_path: Path) -
 @pytest.mark.parametrize("text", ["a\\';id;#", "a’;id;#", "a&id", "%2f"])
 def test_operation_that_some_shell_would_interpret_is_no_example(text: str) -> None:
     plain = soap.SERVICE.operations[0]
-    grant: Any = MagicMock(request=MagicMock(fields=[plain.name]))
+    grant: Any = MagicMock(request=MagicMock(fields=[plain.name], description=""))
     for change in ({}, {"soap_action": text}, {"path": text}, {"request_types": (text,)}):
         service = replace(soap.SERVICE, operations=(replace(plain, **change),))
         dataset = MagicMock(service=service, is_access_log=False, offer=MagicMock(delivery="nodes"))

@@ -6,6 +6,7 @@ import secrets
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import httpx2
 import pytest
@@ -91,10 +92,24 @@ class Application:
     async def revoke(self, grant_id: bytes) -> None:
         await self.decide("grant.revoke", GrantDecision(grant_id, "ended"))
 
+    async def withdraw(self, grant_id: bytes) -> None:
+        await _submit(self.pair.consumer, "grant.withdraw", GrantDecision(grant_id, "ended"), None)
+
+    async def declare_emergency(self, **changes: Any) -> bytes:
+        until_ms = self.pair.consumer.node.clock.now_ms() + DAY_MS
+        narrow = {"limits": Limits(exchanges_max=9), "fields": ("born",), "modes": ("lookup",)}
+        terms = self.build_terms(valid_until_ms=until_ms, **narrow | changes)
+        start = EmergencyStart(terms, "a flood")
+        grant_id = await _submit(self.pair.consumer, "emergency.start", start, None)
+        await self.decide("emergency.confirm", EmergencyConfirm(grant_id))
+        return grant_id
+
     async def send(self, kind: str, key: str = "", **named: Any) -> httpx2.Response:
         headers = {"Idempotency-Key": key} if key else {}
         if kind in CALLS:
             method, path, body = CALLS[kind]
+            if "description" in named:
+                named["description"] = quote(named["description"])
             headers |= {f"Concordat-{name.removesuffix('_id')}": named[name] for name in named}
             url = f"/v1/services/registry/{services.DATASET}{path}"
             return await self.caller.send(method, url, json=body, headers=headers)
@@ -218,15 +233,7 @@ async def grant_that_covers_the_request_is_chosen(app: Application) -> None:
 
 
 async def ordinary_grant_is_preferred_to_an_emergency(app: Application) -> None:
-    terms = app.build_terms(
-        valid_until_ms=app.pair.consumer.node.clock.now_ms() + DAY_MS,
-        limits=Limits(exchanges_max=5),
-        fields=("born",),
-        modes=("lookup",),
-    )
-    start = EmergencyStart(terms, "a flood")
-    emergency = await _submit(app.pair.consumer, "emergency.start", start, None)
-    await app.decide("emergency.confirm", EmergencyConfirm(emergency))
+    emergency = await app.declare_emergency()
     assert await app.get_outcome("lookup") == emergency
     raw = base64.b64decode((await app.caller.get(f"/v1/records/{emergency.hex()}"))["raw"])
     assert verify_grant_request(raw, emergency.hex())["dataset"] == "residents"
@@ -234,6 +241,104 @@ async def ordinary_grant_is_preferred_to_an_emergency(app: Application) -> None:
     with pytest.raises(InvalidProof):
         verify_grant_request(raw, ordinary.hex())
     assert await app.get_outcome("lookup") == ordinary
+
+
+async def emergency_is_used_only_if_named(app: Application) -> None:
+    ordinary = await app.grant()
+    same = await app.declare_emergency()
+    flood = await app.declare_emergency(description="flood")
+    fire = await app.declare_emergency(description="fire", purpose=OTHER_PURPOSE)
+    storm = await app.declare_emergency(description="storm", purpose=OTHER_PURPOSE)
+    assert await app.get_outcome("lookup") == ordinary
+    assert await app.get_outcome("lookup", description="flood") == flood
+    assert await app.get_outcome("lookup", grant_id=same.hex()) == same
+    assert await app.get_outcome("lookup", purpose=OTHER_PURPOSE) == fire
+    await app.revoke(fire)
+    assert await app.get_outcome("lookup", purpose=OTHER_PURPOSE) == storm
+    await app.revoke(ordinary)
+    assert await app.get_outcome("lookup") == "grant-revoked"
+    await app.revoke(same)  # takes the ordinary grant's place in the ledger's index
+    assert await app.get_outcome("lookup") == "grant-revoked"
+
+
+async def description_selects_the_grant(app: Application) -> None:
+    heating = "供暖补贴, 100% + " + "长" * 280
+    first, second = await app.grant(description=heating), await app.grant(description="moving")
+    await app.grant(description="hidden", applications=("another",))
+    problem = (await app.send(app.kinds[0])).json()
+    assert problem["code"] == "ambiguous-grant" and '"moving"' in problem["detail"]
+    assert [each["description"] for each in problem["candidates"]] == [heating, "moving"]
+    await app.expect(first, description=heating)
+    await app.expect(second, description="moving", purpose=PURPOSE)
+    await app.expect("purpose-mismatch", description="moving", purpose=OTHER_PURPOSE)
+    await app.expect("grant-required", description="moving", grant_id=first.hex())
+    await app.revoke(second)
+    await app.expect("grant-revoked", description="moving")
+
+
+async def unknown_description_gets_no_other_grant(app: Application) -> None:
+    await app.grant(description="heating")
+    await app.grant(description="hidden", applications=("another",))
+    for description in ("Heating", "heat", "", "hidden"):
+        await app.expect("grant-required", description=description)
+    problem = (await app.send(app.kinds[0], description="heat")).json()
+    assert '"heating"' in problem["detail"] and "hidden" not in str(problem)
+    await app.request(description="pending")
+    await app.expect("grant-not-active", description="pending")
+
+
+async def new_description_frees_a_successor(app: Application) -> None:
+    await app.revoke(await app.grant(description="heating", legal_reference="Act of 2020"))
+    successor = await app.grant(description="heating")
+    await app.expect("ambiguous-grant", description="heating")
+    await app.amend(successor, description="heating 2027")
+    await app.expect(successor, description="heating 2027")
+    await app.expect("grant-revoked", description="heating")
+
+
+async def grant_withdrawn_unused_no_longer_counts(app: Application) -> None:
+    first, mistake = await app.grant(), await app.grant(description="moving")
+    await app.expect("ambiguous-grant")
+    await app.withdraw(mistake)
+    await app.expect(first)
+    used = await app.grant(description="moving")
+    await app.expect(used, description="moving")
+    await app.withdraw(used)
+    await app.expect("ambiguous-grant")
+    # This one takes the used grant's place in the ledger's index.
+    await app.withdraw(await app.grant(description="moving"))
+    await app.expect("ambiguous-grant")
+
+
+async def retry_survives_a_new_description(app: Application) -> None:
+    kind, first = app.kinds[-1], await app.grant(description="heating")
+    assert await app.get_outcome(kind, key="once", description="heating") == first
+    await app.amend(first, description="renamed")
+    await app.grant(description="heating")
+    # An amendment discards the stored response, but the write is not sent again.
+    expected = "write-completed" if kind == "write" else first
+    assert await app.get_outcome(kind, key="once", description="heating") == expected
+
+
+async def removal_counts_although_the_index_is_full(app: Application) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(application_grants, "ENTRIES_MAX", 0)
+        first = await app.grant(description="heating", legal_reference="Act of 2020")
+        second = await app.grant(description="heating")
+        await app.amend(first, applications=("another",), description="other")
+        assert await app.get_outcome("lookup", description="heating") == "ambiguous-grant"
+        assert await app.get_outcome("lookup", grant_id=second.hex()) == second
+
+
+async def refused_amendment_gives_no_name(app: Application) -> None:
+    own, other = await app.grant(), await app.grant(applications=("another",), description="other")
+    amendment = GrantAmend(other, app.build_terms(legal_reference="Act of 2020"))
+    await _submit(app.pair.consumer, "grant.amend", amendment, None)
+    await app.decide("grant.refuse", GrantReply(other, "no", 2))
+    renewal = GrantAmend(other, app.build_terms(applications=("another",), description="other"))
+    await _submit(app.pair.consumer, "grant.amend", renewal, None)
+    await app.decide("grant.approve", GrantApprove(other, 3))
+    assert await app.get_outcome("lookup", description=app.build_terms().description) == own
 
 
 async def wrong_names_are_explained(app: Application) -> None:
@@ -280,6 +385,11 @@ COMMON_STEPS = (
     removal_from_a_grant_counts_as_its_end,
     retry_keeps_its_grant,
     scope_of_the_token_applies,
+    description_selects_the_grant,
+    unknown_description_gets_no_other_grant,
+    new_description_frees_a_successor,
+    grant_withdrawn_unused_no_longer_counts,
+    retry_survives_a_new_description,
 )
 TABLE_STEPS = (
     grants_that_it_never_had_do_not_count,
@@ -287,6 +397,9 @@ TABLE_STEPS = (
     terms_count_as_the_application_last_had_them,
     grant_that_covers_the_request_is_chosen,
     ordinary_grant_is_preferred_to_an_emergency,
+    emergency_is_used_only_if_named,
+    removal_counts_although_the_index_is_full,
+    refused_amendment_gives_no_name,
     wrong_names_are_explained,
     replaced_grants_do_not_accumulate,
     every_request_body_with_a_grant_is_covered,

@@ -6,6 +6,7 @@ from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
 from common.i18n import N_
+from common.terms.rows import Row
 from contracts.access_modes import default_modes
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset, Description, get_dataset
@@ -17,6 +18,7 @@ from contracts.vocabularies import get_current_terms
 from node.errors import LocalizedText
 from node.roles import READER_ROLES
 from node.web.console.cells import CellBuilder
+from node.web.console.confirmation import require_confirmation
 from node.web.console.field_labels import load_description
 from node.web.console.grant_cache import READ_MAX
 from node.web.console.next_step import list_unpublished_datasets
@@ -27,9 +29,11 @@ from node.web.console.page_context import (
 )
 from node.web.console.tables import Table, is_download, last_day_cell
 from node.web.console.views.grant_actions import get_write_options
+from node.web.console.views.grant_history import dataset_title
 from node.web.console.views.publish_dataset import get_number_title
 from node.web.console.views.terms_form import TermsForm
 from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
+from node.web.handlers.grant_warnings import list_choice_warnings
 from node.web.handlers.grants import YEAR_MS
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
@@ -129,10 +133,17 @@ async def _submit_request(ctx: PageContext) -> str:
     def build_body(first_attempt: GrantRequest | None) -> GrantRequest:
         return replace(terms, valid_from_ms=(first_attempt or terms).valid_from_ms)
 
+    if warnings := await list_choice_warnings(ctx.department, ctx.translator, terms):
+        await run_sync(_confirm_request, ctx, terms, warnings)
     options = get_write_options(ctx)
     result = await write(ctx.department, ctx.token, options, kind="grant.request", body=build_body)
     assert isinstance(result, WriteResult), "this is not a dry run"
     return result.record_id
+
+
+def _confirm_request(ctx: PageContext, terms: GrantRequest, warnings: list[Row]) -> None:
+    what = dataset_title(ctx.department.node.view(), terms.dataset_name, ctx.translator)
+    require_confirmation(ctx, "confirm_grant_request.html", what=what, warnings=warnings)
 
 
 def _build_form(ctx: PageContext, dataset: Dataset) -> TermsForm:

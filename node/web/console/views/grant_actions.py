@@ -7,6 +7,7 @@ names, or the suspension, hold or question.
 """
 
 import re
+from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
 from common.i18n import N_
+from common.terms.rows import Row
 from common.typed_numbers import mask_numbers
 from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
 from contracts.resident_number import get_patterns
@@ -202,7 +204,13 @@ def _check_rules(ctx: PageContext, kind: str, body: Format) -> None:
 
 
 def confirm_action(
-    ctx: PageContext, grant: Grant, decision: str, terms: GrantRequest, *, is_masked: bool = False
+    ctx: PageContext,
+    grant: Grant,
+    decision: str,
+    terms: GrantRequest,
+    *,
+    is_masked: bool = False,
+    warnings: Sequence[Row] = (),
 ) -> None:
     """Require confirmation of a decision about `terms`, with its comment as signed. Blocks."""
     with open_snapshot(ctx.department) as view:
@@ -220,6 +228,7 @@ def confirm_action(
             comment=masked,
             warning=MASKED_WARNING if masked != comment else None,
             terms=terms,
+            warnings=list(warnings),
             what=grant_title(view, grant, ctx.translator),
             has_subjects=description.subject_field is not None,
             others=[name for name in deciders if name != ctx.department.name],

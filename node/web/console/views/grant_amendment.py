@@ -1,5 +1,7 @@
 """The page on which a consumer changes or renews a grant, starting from its current terms."""
 
+from functools import partial
+
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
@@ -19,6 +21,7 @@ from node.web.console.views.terms_form import TermsForm
 from node.web.handlers.catch_up import resolve_grant_id
 from node.web.handlers.grant_actions import find_action_refusals
 from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grant_warnings import list_choice_warnings
 from node.web.handlers.grants import get_amendment_start_ms
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
@@ -64,7 +67,11 @@ async def _submit_amendment(ctx: PageContext, grant: Grant, dataset: Dataset) ->
     amendment = build_body(None)
     if is_first_attempt:
         await check_record(ctx, "grant.amend", amendment)
-    await run_sync(confirm_action, ctx, grant, "amend", amendment.request)
+    warnings = await list_choice_warnings(
+        ctx.department, ctx.translator, terms, grant_id=grant.grant_id, current=grant.request
+    )
+    confirm = partial(confirm_action, warnings=warnings)
+    await run_sync(confirm, ctx, grant, "amend", amendment.request)
     options = get_write_options(ctx)
     await write(ctx.department, ctx.token, options, kind="grant.amend", body=build_body)
 

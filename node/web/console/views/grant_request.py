@@ -49,6 +49,7 @@ from node.web.console.views.signed_terms import list_signed_grant_terms
 from node.web.handlers.catch_up import resolve_grant_id
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grant_directory import GrantName
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.serializers import retention_view
@@ -216,7 +217,8 @@ def _build_examples(
     public_url = ctx.department.node.config.console.public_url.rstrip("/")
     node_url = public_url or f"{url.scheme}://{url.netloc}"
     grants = list_application_grants(view, grant.consumer, grant.request.dataset_name, None)
-    similar = [each.grant_id for each, _ in grants if each.request.purpose == grant.request.purpose]
+    name = GrantName(None, grant.request.purpose, grant.request.description or None)
+    similar = [each.grant_id for each, _ in grants if name.matches(each.request)]
     return build_example_requests(grant, dataset, node_url, needs_id=similar != [grant.grant_id])
 
 
