@@ -1,5 +1,6 @@
 """The routes of service calls, through a real HTTP server and two nodes."""
 
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -13,6 +14,8 @@ from support.service_pair import ServicePair, run_service_pair
 from support.services import PDF, PERSON, Reply
 
 from audit.proofs.verify import check_proof
+from contracts.grants import GrantDecision
+from node.admin.dev import _submit
 
 pytestmark = pytest.mark.slow
 
@@ -123,10 +126,14 @@ async def xroad_id_cannot_be_captured(harness: ServicePair) -> None:
     response = await harness.http.get(url, headers=scoped)
     assert error_of(response) == (403, "grant-revoked")
     assert response.headers["x-road-error"] == "Server.ServerProxy.AccessDenied"
-    await harness.grant(description="own")
+    grant = partial(services.grant_service, consumer=pair.consumer, applications=("both",))
+    own, unused = await grant(pair.provider, description="own"), await grant(claimant)
     await pair.consumer.node.read_barrier(timeout_s=10)
-    response = await harness.http.get(url, headers={"Concordat-Description": "own"})
-    assert response.headers["concordat-grant"] == harness.grant_id.hex()
+    both = bearer(add_token(pair, "both"))
+    response = await harness.http.get(url, headers=both | {"Concordat-Description": "own"})
+    assert response.headers["concordat-grant"] == own.hex()
+    await _submit(pair.consumer, "grant.withdraw", GrantDecision(unused, "a mistake"), None)
+    assert (await harness.http.get(url, headers=both)).headers["concordat-grant"] == own.hex()
 
 
 async def download_stops_when_its_grant_is_revoked(harness: ServicePair) -> None:
