@@ -36,6 +36,7 @@ from node.web.http.routes import (
     external_exchanges,
     grants,
     health,
+    lookups,
     my_data,
     openings,
     policies,
@@ -79,6 +80,7 @@ def create_api(node: Node) -> FastAPI:
     app.state.xroad_index = XRoadIndex()
     modules = (
         exchanges,
+        lookups,
         exports,
         writes,
         records,
