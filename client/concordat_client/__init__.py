@@ -16,6 +16,7 @@ offline. Every error is a `ConcordatError` with a code and a remedy.
 
     synchronous, asynchronous      the HTTP clients
     models, errors                 result types and exceptions
+    queries, lookups               the values in a query, and the batches of a long list
     downloads                      the temporary file of an export
     receipts, proofs, commitments  verification of receipts, proof files and rows
     certified_block                verification of the records and state values in a proof
@@ -26,8 +27,10 @@ offline. Every error is a `ConcordatError` with a code and a remedy.
 
 from .asynchronous import AsyncClient
 from .errors import (
+    AmbiguousGrant,
     ConcordatError,
     ConsentRequired,
+    InvalidArgument,
     InvalidProof,
     LedgerForked,
     NewerVersion,
@@ -35,6 +38,7 @@ from .errors import (
     NodeUnreachable,
     Problem,
     ResponseMismatch,
+    RowFilterChanged,
     UnconfirmedProof,
 )
 from .models import (
@@ -45,6 +49,8 @@ from .models import (
     ExportResult,
     Grant,
     GrantRequest,
+    LookupProgress,
+    LookupResult,
     PartialApproval,
     RowCondition,
     WriteResult,
@@ -54,6 +60,7 @@ from .synchronous import Client
 from .trust import Anchor, Checkpoint, TrustRoot
 
 __all__ = [
+    "AmbiguousGrant",
     "Anchor",
     "AsyncClient",
     "Checkpoint",
@@ -67,8 +74,11 @@ __all__ = [
     "ExportResult",
     "Grant",
     "GrantRequest",
+    "InvalidArgument",
     "InvalidProof",
     "LedgerForked",
+    "LookupProgress",
+    "LookupResult",
     "NewerVersion",
     "NodeBehind",
     "NodeUnreachable",
@@ -76,6 +86,7 @@ __all__ = [
     "Problem",
     "ResponseMismatch",
     "RowCondition",
+    "RowFilterChanged",
     "TrustRoot",
     "UnconfirmedProof",
     "VerifiedProof",

@@ -7,11 +7,20 @@ import ssl
 import time
 import warnings
 from asyncio import Lock, sleep, to_thread
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import date
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from time import monotonic
 from typing import Any, Literal, Self, cast
@@ -30,17 +39,21 @@ from .downloads import Download
 from .encoding import File, array, from_base64, read_text_file
 from .errors import (
     CODES,
+    AmbiguousGrant,
     ConcordatError,
     ConsentRequired,
+    InvalidArgument,
     InvalidProof,
     LedgerForked,
     NodeBehind,
     NodeUnreachable,
     Problem,
     ResponseMismatch,
+    RowFilterChanged,
     UnconfirmedProof,
 )
 from .hashing import is_consistent
+from .lookups import WINDOW_SIZE, LookupRun
 from .models import (
     Dataset,
     Decision,
@@ -50,10 +63,13 @@ from .models import (
     ExportResult,
     Grant,
     GrantRequest,
+    LookupProgress,
+    LookupResult,
     PartialApproval,
     WriteResult,
 )
 from .proofs import VerifiedProof, check_proof
+from .queries import encode_query
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint, verify_grant_request
 from .retries import RETRY_PERIOD_S, Backoff, is_retryable
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
@@ -66,6 +82,9 @@ TIMEOUT = httpx2.Timeout(60, connect=5)
 
 CALL_TIMEOUT = httpx2.Timeout(60, connect=5, read=660)
 """Default timeouts of a service call, in seconds. The provider decides how long its service has."""
+
+DEADLINE_MARGIN_S = 10
+"""How much longer than a request's deadline the client waits, so that it gets the node's error."""
 
 STREAM_RETRY_PERIOD_S = 150.0
 """Seconds for which an event stream tries to reconnect. No user waits for it."""
@@ -103,6 +122,14 @@ LAG_DELAY_S = 0.2
 
 POLL_INTERVAL_S_MAX = 0.25
 """Maximum delay between two requests for the state of an export job."""
+
+PLAN_PATH = "/v1/lookups/plan"
+
+NEWER_MEMBERS = frozenset({"description", "row_filter_digest", "numbers"})
+"""Members of requests for data that a node of 0.5.0 refuses."""
+
+NO_ROW_FILTER_DIGEST = sha256(b"\x90").hexdigest()
+"""The digest of the empty row filter, which every grant on a service has."""
 
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
@@ -198,6 +225,7 @@ class AsyncClient:
         self._inherited_streams: list[object] = []
         self._url = url.rstrip("/").removesuffix("/v1")
         self._headers = {"Authorization": f"Bearer {token}"}
+        self._is_node_recent = False
         self._trust: TrustRoot | None = None
         if genesis is not None:
             self._genesis = read_text_file(genesis)
@@ -238,9 +266,12 @@ class AsyncClient:
         *,
         case: str,
         purpose: str | None = None,
+        description: str | None = None,
+        row_filter_digest: str | None = None,
         query: Mapping[str, Any] | None = None,
         fields: list[str] | None = None,
         actor: str | None = None,
+        timeout_ms: int | None = None,
     ) -> ExchangeResult:
         """Request data under a grant, and return all rows.
 
@@ -250,27 +281,150 @@ class AsyncClient:
         Args:
             dataset: As "publisher/name", for the node to choose the grant. Or a grant's ID.
             purpose: Needed if the application has or had grants for several purposes.
+            description: The grant's description, exactly. It tells apart grants for one purpose.
+            row_filter_digest: Raise `RowFilterChanged` unless the grant's row filter has this
+                digest, which results and grants state.
             case: The department's case number, by which the exchange can be looked up later.
             query: For example `{"where": {"id_number": "SYN-000100"}}`. See
-                docs/reference/http-api.md.
+                docs/reference/http-api.md. Values may also be a `date`, a `Decimal` or a `datetime`
+                with a time zone, but not a float.
             fields: The fields to return. Defaults to all granted fields.
             actor: A pseudonym of the acting official. Only an `app` token may state one.
+            timeout_ms: The deadline of each attempt, from 100 to 600,000. Defaults to the node's
+                `http.wait_timeout_ms`, usually 10 seconds. The HTTP timeout is extended to match.
 
         Raises:
             ConcordatError: The exchange was denied or failed, or its receipt is invalid.
         """
-        body: dict[str, Any] = _select_grant(dataset, purpose) | {"case": case}
-        body |= {"query": dict(query or {}), "fields": fields}
+        body = _select_grant(dataset, purpose, description, row_filter_digest)
+        body |= {"case": case, "query": encode_query(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
+        options = self._build_deadline_options(timeout_ms)
         tree_size = await self._prepare_exchange()
-        first_page = _parse_json(await self._send("POST", "/v1/exchanges", json=body))
-        result = await self._fetch_remaining_pages(first_page)
+        async with self._explain_old_node(body):
+            first_page = await self._send("POST", "/v1/exchanges", json=body, **options)
+        result = await self._fetch_remaining_pages(_parse_json(first_page))
         if self._trust is None:
             return result
         receipt = await self.verify_receipt(result)
-        verify_request_commitment(result, query or {}, fields, receipt)
+        verify_request_commitment(result, body["query"], fields, receipt)
         await self._check_receipt_matches(receipt, body, result.leaf_index, tree_size)
-        return replace(result, grant_id=receipt["grant_id"], receipt=receipt)
+        grant_id, version = receipt["grant_id"], receipt["grant_version"]
+        return replace(result, grant_id=grant_id, grant_version=version, receipt=receipt)
+
+    def _build_deadline_options(self, timeout_ms: int | None) -> dict[str, Any]:
+        if timeout_ms is None:
+            return {}
+        if type(timeout_ms) is not int:
+            raise InvalidArgument("`timeout_ms` is not an int.", "Pass whole milliseconds.")
+        timeouts = self._process_state().http.timeout.as_dict()
+        if timeouts["read"] is not None:
+            timeouts["read"] = max(timeouts["read"], timeout_ms / 1000 + DEADLINE_MARGIN_S)
+        return {"params": {"timeout_ms": timeout_ms}, "timeout": httpx2.Timeout(**timeouts)}
+
+    async def look_up(
+        self,
+        dataset: str,
+        numbers: Iterable[str],
+        *,
+        case: str,
+        purpose: str | None = None,
+        description: str | None = None,
+        row_filter_digest: str | None = None,
+        by: str | None = None,
+        where: Mapping[str, Any] | None = None,
+        fields: list[str] | None = None,
+        actor: str | None = None,
+        timeout_ms: int = 60_000,
+        batch_size_max: int = WINDOW_SIZE,
+        wait_s_max: float = 7_200,
+        progress: Callable[[LookupProgress], object] = lambda _: None,
+    ) -> AsyncIterator[LookupResult]:
+        """Look up any number of persons, and yield one result for each, in the order given.
+
+        The numbers are sent in batches that the provider accepts, each with its own receipt. If the
+        grant lacks the field that holds them, each needs its own request. Duplicates are looked up
+        once. All results are under the same row filter.
+
+        A number whose row cannot be read, or who has not consented, is `failed`, and the others are
+        still answered. After an exception, the results so far remain valid: call again with the
+        rest. Arguments that are not listed here are those of `exchange`.
+
+        Args:
+            numbers: Strings, of which a thousand are read at a time. Blanks around a number are
+                ignored, and so is the letter case of a resident number.
+            by: The subject field that holds the numbers. Defaults to the dataset's primary one.
+            where: Conditions on other fields, as in a query.
+            batch_size_max: The most numbers in one request. If you know what the provider accepts,
+                this avoids the refusals by which the client finds out.
+            wait_s_max: The longest that a batch waits under a rate limit or overload.
+            progress: Called after each request. An exception ends the run.
+
+        Raises:
+            ConcordatError: The grant has ended or a quota is used up, the row filter has changed,
+                the provider is unavailable, or more than 20 numbers in a row have failed.
+        """
+        run = LookupRun(numbers, batch_size_max=batch_size_max, wait_s_max=wait_s_max)
+        conditions = encode_query(where or {}, "where")
+        while window := run.read_window():
+            body = _select_grant(dataset, purpose, description, row_filter_digest)
+            body |= {"by": by, "where": conditions, "fields": fields, "numbers": window}
+            async with self._explain_old_node(body):
+                plan = run.start_window(_parse_json(await self._send("POST", PLAN_PATH, json=body)))
+            adds_number = plan.is_number_granted and plan.by not in plan.fields
+            wait_s = 0.0
+            while True:
+                for result in run.take_results():
+                    yield result
+                progress(run.get_progress(wait_s))
+                if not (batch := run.next_batch()):
+                    break
+                await sleep(wait_s)
+                try:
+                    exchange = await self.exchange(
+                        dataset,
+                        case=case,
+                        purpose=purpose,
+                        description=description,
+                        row_filter_digest=row_filter_digest,
+                        query={"where": conditions | {plan.by: {"in": batch}}},
+                        fields=[plan.by, *plan.fields] if adds_number else plan.fields,
+                        actor=actor,
+                        timeout_ms=timeout_ms,
+                    )
+                except Problem as error:
+                    wait_s = run.record_error(error)
+                else:
+                    run.record_success(exchange)
+                    wait_s, row_filter_digest = 0, exchange.row_filter_digest or row_filter_digest
+
+    @asynccontextmanager
+    async def _explain_old_node(self, body: Mapping[str, Any]) -> AsyncIterator[None]:
+        """Replace the error of a node that does not know a route or a member of this request."""
+        try:
+            yield
+        except Problem as error:
+            if error.code in ("invalid-request", "not-found") and body.keys() & NEWER_MEMBERS:
+                await self._check_node_is_recent()
+            raise
+
+    async def _check_node_is_recent(self) -> None:
+        """Raise unless the node has a route that release 0.6 has added. Remembers a success."""
+        if self._is_node_recent:
+            return
+        try:
+            await self._send("POST", PLAN_PATH, json={})
+        except Problem as error:
+            if error.code == "not-found":
+                message = (
+                    "The node supports neither `description`, `row_filter_digest` nor `look_up`."
+                )
+                too_old = ConcordatError(message, code="node-too-old")
+                too_old.may_have_run = False
+                raise too_old from None
+            if error.code != "invalid-request":
+                raise
+        self._is_node_recent = True
 
     async def call(
         self,
@@ -281,6 +435,8 @@ class AsyncClient:
         case: str = "",
         actor: str = "",
         purpose: str = "",
+        description: str | None = None,
+        row_filter_digest: str | None = None,
         grant_id: str = "",
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -289,7 +445,8 @@ class AsyncClient:
         """Call an operation of a service, and return its response, even if that is an error.
 
         The headers `Concordat-Exchange` and `Concordat-Receipt` have the IDs of the exchange and of
-        the receipt's record. The node has verified the receipt; the client does not check it again.
+        the receipt's record, and `Concordat-Grant-Version` has the grant's version. The node has
+        verified the receipt; the client does not check it again.
 
         A read whose method is not GET or HEAD is not repeated once it may have reached the service.
 
@@ -299,7 +456,9 @@ class AsyncClient:
             case: The department's case number.
             actor: A pseudonym of the acting official. Only an `app` token may state one.
             purpose: Needed if the application has or had grants for several purposes.
-            grant_id: Needed if the purpose does not tell its grants apart.
+            description: The grant's description, exactly. It tells apart grants for one purpose.
+            row_filter_digest: As for `exchange`. A grant on a service never has a row filter.
+            grant_id: Needed if neither purpose nor description tells its grants apart.
             idempotency_key: Identifies a write, so that the service executes it at most once. By
                 default, each call other than GET or HEAD has a new key, which its retries share.
                 A write without a key is not repeated once it may have reached the service.
@@ -309,6 +468,8 @@ class AsyncClient:
         Raises:
             ConcordatError: The nodes refused the call, or it failed.
         """
+        if row_filter_digest not in (None, NO_ROW_FILTER_DIGEST):
+            raise InvalidArgument("A service has no row filter.", "Leave out `row_filter_digest`.")
         if not idempotency_key and method.upper() not in ("GET", "HEAD"):
             idempotency_key = secrets.token_hex(16)
         own = {
@@ -320,7 +481,18 @@ class AsyncClient:
         }
         sent = {name: value for name, value in own.items() if value} | dict(headers or {})
         url = f"/v1/services/{service}/{path.removeprefix('/')}"
-        return await self._send(method, url, sent, **self._call_options | options)
+        if description is not None:
+            await self._check_node_is_recent()  # an older one would ignore the header
+            sent["Concordat-Description"] = quote(description, safe="")
+        response = await self._send(method, url, sent, **self._call_options | options)
+        if description is not None and "Concordat-Grant-Version" not in response.headers:
+            self._is_node_recent = False  # a load balancer has nodes of two releases
+            raise ConcordatError(
+                "An older node has executed the call, but ignored `description`. The exchange is "
+                f"{response.headers.get('Concordat-Exchange')}.",
+                code="node-too-old",
+            )
+        return response
 
     async def _prepare_exchange(self, idempotency_key: str | None = None) -> int:
         """Return the lowest leaf index that the receipt of the next request may have."""
@@ -497,6 +669,8 @@ class AsyncClient:
         *,
         case: str,
         purpose: str | None = None,
+        description: str | None = None,
+        row_filter_digest: str | None = None,
         fields: list[str] | None = None,
         format: Literal["parquet", "csv"] | None = None,  # noqa: A002 - as in the HTTP API
         since: str | int | date | None = None,
@@ -514,6 +688,9 @@ class AsyncClient:
             dataset: As "publisher/name", for the node to choose the grant. Or a grant's ID.
             path: The file to create or replace.
             purpose: Needed if the application has or had grants for several purposes.
+            description: The grant's description, exactly. It tells apart grants for one purpose.
+            row_filter_digest: Raise `RowFilterChanged` unless the grant's row filter has this
+                digest, which results and grants state.
             case: The department's case number, by which the exchange can be looked up later.
             fields: The fields to export. Defaults to all granted fields.
             format: Defaults to the extension of `path`.
@@ -530,11 +707,13 @@ class AsyncClient:
         """
         path = Path(path)
         query = _build_export_query(path, format, since)
-        body = _select_grant(dataset, purpose) | {"case": case, "fields": fields}
+        body = _select_grant(dataset, purpose, description, row_filter_digest)
+        body |= {"case": case, "fields": fields}
         request = body | {"actor": actor, "format": query["format"], "since": query.get("since")}
         with Download(path) as download:
             tree_size = await self._prepare_exchange(idempotency_key)
-            job = await self._post("/v1/exports", request, idempotency_key)
+            async with self._explain_old_node(body):
+                job = await self._post("/v1/exports", request, idempotency_key)
             if not _ID.fullmatch(str(job.get("export_id"))):
                 raise ResponseMismatch("it is not an export job")
             job_path = f"/v1/exports/{job['export_id']}"
@@ -545,7 +724,9 @@ class AsyncClient:
                     verify_request_commitment(result, query, fields, receipt)
                     await self._check_receipt_matches(receipt, body, result.leaf_index, tree_size)
                     verify_file_commitment(result, receipt)
-                    result = replace(result, receipt=receipt)
+                    result = replace(
+                        result, grant_version=receipt["grant_version"], receipt=receipt
+                    )
                 await self._download(f"{job_path}/content", download, result.size_bytes, progress)
                 if download.content_root().hex() != result.content_root:
                     raise InvalidProof("the file does not match the receipt's commitment")
@@ -931,10 +1112,9 @@ class AsyncClient:
         if idempotency_key is not None and not (
             idempotency_key.isascii() and idempotency_key.isprintable()
         ):
-            raise ConcordatError(
+            raise InvalidArgument(
                 "The idempotency key must consist of printable ASCII characters.",
-                code="invalid-request",
-                remedy="Correct the key.",
+                "Correct the key.",
             )
         headers = {"Idempotency-Key": idempotency_key or secrets.token_hex(16)}
         return _parse_json(await self._send("POST", path, json=body, headers=headers))
@@ -1099,9 +1279,16 @@ def _parse_problem_details(response: httpx2.Response) -> Problem:
         elif status in GATEWAY_STATUSES:
             kind, remedy = "unreachable", CODES["unreachable"][1]
             detail = f"a proxy received no response from the node (status {status})"
-    if content.get("code", kind) == "consent-required":
-        url = str(content.get("consent_url") or "")
-        return ConsentRequired(status, kind, detail, remedy=remedy, url=url)
+    match content.get("code", kind):
+        case "consent-required":
+            url = str(content.get("consent_url") or "")
+            return ConsentRequired(status, kind, detail, remedy=remedy, url=url)
+        case "ambiguous-grant":
+            candidates = content.get("candidates") or []
+            return AmbiguousGrant(status, kind, detail, remedy=remedy, candidates=candidates)
+        case "row-filter-changed":
+            digest = str(content.get("row_filter_digest") or "")
+            return RowFilterChanged(status, kind, detail, remedy=remedy, row_filter_digest=digest)
     retry_after = response.headers.get("Retry-After", "")
     return Problem(
         status,
@@ -1131,10 +1318,9 @@ def _build_export_query(
     """Return the query to which an export's receipt commits."""
     file_format = file_format or path.suffix.lower().removeprefix(".")
     if file_format not in ("parquet", "csv"):
-        raise ConcordatError(
+        raise InvalidArgument(
             f"An export cannot have the format {file_format!r}.",
-            code="invalid-request",
-            remedy='Use a path that ends in .parquet or .csv, or pass format="parquet" or "csv".',
+            'Use a path that ends in .parquet or .csv, or pass format="parquet" or "csv".',
         )
     query: dict[str, Any] = {"all": True, "format": file_format}
     if since is not None:
@@ -1145,7 +1331,7 @@ def _build_export_query(
 def _parse_export_result(path: Path, job: dict[str, Any]) -> ExportResult:
     if not isinstance(job.get("file"), dict) or not isinstance(job.get("warnings"), list):
         raise ResponseMismatch("it is not the result of an export")
-    file = job["file"] | {"warnings": job["warnings"]}
+    file = job | job["file"]
     names = [name for name in ExportResult.__slots__ if name not in ("path", "receipt")]
     values: dict[str, Any] = {name: file.get(name) for name in names}
     has_numbers = all(type(values[name]) is int for name in ("rows", "size_bytes", "leaf_index"))
@@ -1156,9 +1342,14 @@ def _parse_export_result(path: Path, job: dict[str, Any]) -> ExportResult:
     return ExportResult(path=path, **values)
 
 
-def _select_grant(dataset: str, purpose: str | None) -> dict[str, Any]:
+def _select_grant(
+    dataset: str, purpose: str | None, description: str | None, row_filter_digest: str | None
+) -> dict[str, Any]:
     is_id = re.fullmatch("[0-9a-fA-F]+", dataset) is not None
-    return {"grant_id" if is_id else "dataset": dataset, "purpose": purpose}
+    # A node of 0.5.0 refuses these members, even if they are null.
+    newer = {"description": description, "row_filter_digest": row_filter_digest}
+    used = {name: value for name, value in newer.items() if value is not None}
+    return {"grant_id" if is_id else "dataset": dataset, "purpose": purpose, **used}
 
 
 def _parse_write_result(content: dict[str, Any]) -> WriteResult:

@@ -33,6 +33,14 @@ CODES = {
         "A response belongs to another request. The client has discarded it.",
         "Check that no proxy caches responses or replaces the X-Request-Id header.",
     ),
+    "malformed-number": (
+        "A number in a list is not valid for the dataset, so `look_up` has not looked it up.",
+        "Correct the number. The result says nothing about the person.",
+    ),
+    "node-too-old": (
+        "The node runs an earlier release, which lacks something that the call relies on.",
+        "Ask the node's operator to upgrade it.",
+    ),
     "no-token": (
         "The string passed as the token is not a valid bearer token.",
         "Pass the token as the second argument, as printed by `concordat-node token add`.",
@@ -80,6 +88,16 @@ class ConcordatError(Exception):
         self.message = message
         self.code = code
         self.remedy = remedy
+
+
+class InvalidArgument(ConcordatError):
+    """An argument is invalid, so nothing was sent. Its code is `invalid-request`."""
+
+    error_class = "invalid-request"
+    may_have_run = False
+
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message, code="invalid-request", remedy=remedy)
 
 
 class InvalidProof(ConcordatError):
@@ -194,6 +212,34 @@ class Problem(ConcordatError):
         self.kind = kind
         self.detail = detail
         self.retry_after_s = retry_after_s
+
+
+class AmbiguousGrant(Problem):
+    """The application has or had several grants on the dataset, and the request names none.
+
+    Attributes:
+        candidates: The `grant_id`, `purpose` and `description` of each.
+    """
+
+    def __init__(
+        self, status: int, kind: str, detail: str, *, remedy: str, candidates: list[dict[str, str]]
+    ) -> None:
+        super().__init__(status, kind, detail, code="ambiguous-grant", remedy=remedy)
+        self.candidates = candidates
+
+
+class RowFilterChanged(Problem):
+    """The grant's row filter is not the one that the request insists on. Nothing was released.
+
+    Attributes:
+        row_filter_digest: The current digest. Read the new filter before you adopt it.
+    """
+
+    def __init__(
+        self, status: int, kind: str, detail: str, *, remedy: str, row_filter_digest: str
+    ) -> None:
+        super().__init__(status, kind, detail, code="row-filter-changed", remedy=remedy)
+        self.row_filter_digest = row_filter_digest
 
 
 class ConsentRequired(Problem):

@@ -5,6 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict
 
+from .errors import ConcordatError
+
 Value: TypeAlias = str | int | bool | None
 """A cell of a row. Decimals, dates and timestamps are strings."""
 
@@ -19,6 +21,9 @@ class ExchangeResult:
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens the receipt's commitment to the request.
         receipt: The verified receipt, or None if the client has no genesis file.
+        grant_version: The version of the grant under which the data was released.
+        row_filter_digest: Identifies that version's row filter, as the node states it. No receipt
+            covers it. None from a node of 0.5.0.
     """
 
     exchange_id: str
@@ -30,10 +35,55 @@ class ExchangeResult:
     request_blinding: str = ""
     grant_id: str = ""
     receipt: dict[str, Any] | None = field(default=None, compare=False)
+    grant_version: int | None = None
+    row_filter_digest: str | None = None
 
     def __iter__(self) -> Iterator[dict[str, Value]]:
         """Yield the rows as dictionaries keyed by field name."""
         return (dict(zip(self.fields, row, strict=True)) for row in self.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class LookupResult:
+    """What `look_up` has found out about one number.
+
+    Attributes:
+        number: Exactly as the caller gave it.
+        status: `found`, or `absent` if there is no row that the grant and `where` let through.
+            `malformed` and `failed` say nothing about the person.
+        exchange: The request that answered, or None. It has the other numbers' rows too.
+        error: Why the number is malformed or has failed, or None.
+    """
+
+    number: str
+    status: Literal["found", "absent", "malformed", "failed"]
+    exchange: ExchangeResult | None = field(repr=False)
+    error: ConcordatError | None
+    _rows: list[dict[str, Value]] = field(default_factory=list, repr=False)
+
+    @property
+    def rows(self) -> list[dict[str, Value]]:
+        """The number's rows, keyed by field name. Raises `error` instead of suggesting absence."""
+        if self.error is not None:
+            raise self.error
+        return [dict(row) for row in self._rows]  # duplicates of a number share them
+
+
+@dataclass(frozen=True, slots=True)
+class LookupProgress:
+    """How far `look_up` has come.
+
+    Attributes:
+        done: The number of results so far.
+        total: The length of the list, or None for an iterator.
+        requests: The requests so far, including those that were refused.
+        wait_s: How long it now waits because of a rate limit or overload, or 0.
+    """
+
+    done: int
+    total: int | None
+    requests: int
+    wait_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +99,9 @@ class ExportResult:
         warnings: What the file leaves out, as the provider states it: with `since`, rows whose
             change column is null.
         receipt: The verified receipt, or None if the client has no genesis file.
+        grant_version: The version of the grant under which the data was released.
+        row_filter_digest: Identifies that version's row filter, as the node states it. No receipt
+            covers it. None from a node of 0.5.0.
     """
 
     path: Path
@@ -64,6 +117,8 @@ class ExportResult:
     request_blinding: str
     warnings: list[str]
     receipt: dict[str, Any] | None = field(default=None, compare=False)
+    grant_version: int | None = None
+    row_filter_digest: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +221,7 @@ class Grant(TypedDict):
 
     Attributes:
         description: The purpose in plain language.
+        row_filter_digest: Identifies `row_filter`. A request can insist on it.
         allows_exchange: Whether an exchange would be allowed now.
         denial_code: The error code that explains why it would not.
         suspended_by: The departments that have suspended the grant and must resume it.
@@ -189,6 +245,7 @@ class Grant(TypedDict):
     limits: dict[str, Any]
     modes: list[str]
     row_filter: list[RowCondition]
+    row_filter_digest: str
     disclosure: str
     deferred_until_ms: int
     disclosed_from_ms: int

@@ -108,8 +108,8 @@ def find_receipt(
 
     Returns:
         The (size, root) of the tree that includes the record, and the receipt. That has the
-        `ledger_id` of its record and the `first_ledger_id` of its commitments. The caller must
-        check that the tree is certified.
+        `ledger_id` of its record, the `first_ledger_id` of its commitments and the `grant_version`.
+        The caller must check that the tree is certified.
 
     Raises:
         InvalidProof: The record is invalid or does not contain the receipt.
@@ -136,6 +136,7 @@ def find_receipt(
                     )
                 size, index, hashes = path
                 extra = {"ledger_id": record["ledger_id"], "first_ledger_id": ledger_ids[-1]}
+                extra["grant_version"] = line["version"]
                 return (size, root_from_path(leaf, index, size, hashes)), to_json_value(
                     facts | extra
                 )

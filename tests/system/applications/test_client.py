@@ -448,7 +448,8 @@ def test_changed_exchange_response_is_refused_or_returned_unchanged(
                 result = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
             except ConcordatError:
                 return None
-            return result, result.receipt
+            # Like a grant's other terms, its row filter is only the node's statement.
+            return replace(result, row_filter_digest=None), result.receipt
 
         show(None)
         assert find_misleading_mutations(transport.page, show) == []
