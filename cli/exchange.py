@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from cli.client import Client, ReasonOption, connect, node_options
+from cli.grant_selection import describe_terms, grant_options
 from cli.lazy_group import LazyCommands
 from cli.output import (
     CommandError,
@@ -51,7 +52,7 @@ def exchange() -> None:
 @exchange.command("get")
 @node_options
 @click.argument("dataset", type=parse_dataset_or_id)
-@click.option("--purpose", help="The purpose, as `grant list` shows it. Selects among grants.")
+@grant_options
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -67,6 +68,11 @@ def exchange() -> None:
 @click.option(
     "--field", "names", multiple=True, help="Return only this field of the grant; repeatable."
 )
+@click.option(
+    "--timeout-ms",
+    type=click.IntRange(100, 600_000),
+    help="The request's deadline. Default: the node's, usually 10,000.",
+)
 @DryRunOption
 @output_options
 def exchange_get(
@@ -74,12 +80,15 @@ def exchange_get(
     token: str | None,
     dataset: str,
     purpose: str | None,
+    description: str | None,
+    row_filter_digest: str | None,
     case: str,
     actor: str | None,
     where: tuple[str, ...],
     query: str | None,
     all_rows: bool,
     names: tuple[str, ...],
+    timeout_ms: int | None,
     dry_run: bool,
     output: Output,
 ) -> None:
@@ -105,7 +114,11 @@ def exchange_get(
         "fields": list(names) or None,
         "actor": actor,
     }
-    result = client.post("/v1/exchanges", body, dry_run=dry_run or None)
+    # A node of 0.5.0 refuses these members, even if they are null.
+    newer = {"description": description, "row_filter_digest": row_filter_digest}
+    body |= {name: value for name, value in newer.items() if value is not None}
+    client.timeout_s += (timeout_ms or 0) / 1000
+    result = client.post("/v1/exchanges", body, dry_run=dry_run or None, timeout_ms=timeout_ms)
     if dry_run:
         exit_with_dry_run(result, output)
     next_row = result.get("next")
@@ -121,6 +134,8 @@ def exchange_get(
     if not output.is_json:
         output.note(f"exchange: {result['exchange_id']}")
         output.note(f"receipt: record {result['receipt_record']} at height {result['height']}")
+        if digest := result.get("row_filter_digest"):
+            output.note(describe_terms(result["grant_version"], digest))
 
 
 @exchange.command("find")

@@ -21,6 +21,7 @@ from rich.progress import (
 )
 
 from cli.client import connect, node_options
+from cli.grant_selection import describe_terms, grant_options
 from cli.output import (
     CommandError,
     Output,
@@ -60,7 +61,7 @@ STAGE_LABELS = {
     type=click.Path(dir_okay=False, readable=False, path_type=Path),
     help="The file to create or replace, such as residents.parquet or residents.csv.",
 )
-@click.option("--purpose", help="The purpose, as `grant list` shows it. Selects among grants.")
+@grant_options
 @click.option(
     "--case", required=True, help="Case number. The ledger stores only a commitment to it."
 )
@@ -89,6 +90,8 @@ def export(
     dataset: str,
     path: Path,
     purpose: str | None,
+    description: str | None,
+    row_filter_digest: str | None,
     case: str,
     actor: str | None,
     names: tuple[str, ...],
@@ -128,6 +131,8 @@ def export(
             dataset,
             download_path,
             purpose=purpose or None,
+            description=description,
+            row_filter_digest=row_filter_digest,
             case=case,
             fields=list(names) or None,
             format=chosen_format,
@@ -193,6 +198,8 @@ def _print_result(result: concordat_client.ExportResult) -> None:
         f"{result.path}: {format_count(result.rows, 'row')}, {decimal(result.size_bytes)}"
     )
     console.print(f"receipt: record {result.receipt_record}")
+    if result.grant_version and result.row_filter_digest:
+        console.print(describe_terms(result.grant_version, result.row_filter_digest))
     if result.receipt is None:
         console.print("your node verified the receipt; pass --genesis to verify it here too")
     else:
