@@ -1,4 +1,4 @@
-"""Follows build-an-application.md from top to bottom, and compares the output that it shows."""
+"""Follows build-an-application.md and nightly-checks.md, and compares the output that they show."""
 
 import re
 import subprocess
@@ -58,6 +58,41 @@ def follow_tutorial(directory: Path) -> None:
         # The terminal waits until this node has the approval.
         terminal.variables |= {"CONCORDAT_URL": dev.url, "CONCORDAT_TOKEN": dev.token}
         assert_section_shows("Request and approve a grant", requested, terminal.run(commands[-1]))
+
+        follow_yes_or_no(terminal)
+        follow_nightly_check(terminal)
+
+
+def follow_yes_or_no(terminal: Terminal) -> None:
+    heading = "Ask a yes-or-no question"
+    save_program(heading, terminal.directory / "fee.py")
+    *amend, login, get, ask = page_section(
+        "Ask a yes-or-no question", guide="build-an-application.md"
+    )
+    del terminal.variables["CONCORDAT_URL"], terminal.variables["CONCORDAT_TOKEN"]
+    terminal.run([*amend, login])
+    stated = terminal.run(get)
+    assert_section_shows(heading, stated, terminal.run(ask))
+    [digest] = re.findall(r"digest\s+(\w{64})", stated)
+    assert digest in code_blocks(heading, "text", guide=GUIDE)[0]
+
+    export = "concordat exchange export tax-office/companies -o a.csv --case A-22"
+    assert "C-007" in terminal.run(f"{get} --row-filter-digest {digest} --timeout-ms 90000")
+    terminal.run([each.replace("<50", "<40").replace("version 2", "version 3") for each in amend])
+    terminal.run(login)
+    assert "RowFilterChanged" in terminal.run(ask, status=1)
+    for command in (get, export):
+        assert "version 3" in terminal.run(f"{command} --row-filter-digest {digest}", status=3)
+        assert '"Business permits"' in terminal.run(f"{command} --description Other", status=3)
+
+
+def follow_nightly_check(terminal: Terminal) -> None:
+    [program] = code_blocks("Write the check", "python", guide="nightly-checks.md")
+    (terminal.directory / "nightly.py").write_text(program, encoding="utf-8")
+    [shown] = code_blocks("Write the check", "text", guide="nightly-checks.md")
+    output = terminal.run(page_section("Write the check", guide="nightly-checks.md"))
+    assert_shows(shown, output)
+    assert "SYN-0001" not in output
 
 
 @pytest.mark.slow
