@@ -751,7 +751,7 @@ class LocalStats:
 
     Attributes:
         certificate_ms: Expiry of the HTTP certificate.
-        tokens: Expiry by token name, for the `TOKENS_MAX` tokens that expire first.
+        tokens: Expiry by token name, for the `TOKENS_MAX` tokens that expire next.
         backup_ms: Time of the last backup.
     """
 
@@ -761,7 +761,7 @@ class LocalStats:
     disks: Sequence[Disk]
 
 
-def read_local_stats(config: Config) -> LocalStats:
+def read_local_stats(config: Config, now_ms: int) -> LocalStats:
     """Read the values behind the file-based checks, omitting any that cannot be read."""
     certificate_ms: int | None = None
     tokens: list[Token] = []
@@ -772,5 +772,7 @@ def read_local_stats(config: Config) -> LocalStats:
         tokens = _list_tokens_by_expiry(config)
     with suppress(OSError):
         disks = list_disks(config)
+    # Expired tokens must not crowd out one that is about to stop an application.
+    tokens.sort(key=lambda token: token.expires_at_ms <= now_ms)
     expiries = {token.name: token.expires_at_ms for token in tokens[:TOKENS_MAX]}
     return LocalStats(certificate_ms, expiries, read_last_backup_ms(config), disks)

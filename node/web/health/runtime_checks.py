@@ -228,7 +228,7 @@ class Health:
         now_ms = self._node.clock.now_ms()
         await self._refresh_local_checks()
         self.warning_tracker.log(self.checks, now_ms=now_ms)
-        self.local_stats = await in_thread(read_local_stats, config)
+        self.local_stats = await in_thread(read_local_stats, config, now_ms)
         self._installed = await in_thread(_installed_version)
         try:
             await in_thread(sample_free_space, config, now_ms=now_ms)

@@ -183,7 +183,7 @@ class _NodeCollector(Collector):
         yield _labelled_gauge("disk_size_bytes", "Size of a directory's disk", "directory", size)
         yield _labelled_gauge(
             "token_expires_timestamp_seconds",
-            "Expiry time of each of the 20 tokens that expire first",
+            "Expiry time of each of the 20 tokens that expire next",
             "token",
             ((name, until_ms / 1000) for name, until_ms in stats.tokens.items()),
         )

@@ -26,6 +26,7 @@ from node.web.health.checks import (
     check_clocks,
     check_peers,
     forecast_full_ms,
+    read_local_stats,
     run_local_checks,
     sample_free_space,
 )
@@ -75,6 +76,7 @@ def test_forgotten_tokens_do_not_hide_one_that_is_about_to_expire(config: Config
     assert f"`concordat-node token rotate desk --config {config.file}`" in first.remedy
     assert first.due_ms == NOW_MS + DAY_MS
     assert last.text.endswith(": 3") and "token list" in last.remedy
+    assert read_local_stats(config, NOW_MS).tokens["desk"] == NOW_MS + DAY_MS
 
 
 def test_client_certificate_of_a_source_warns_before_expiry(config: Config) -> None:
