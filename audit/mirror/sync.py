@@ -1,5 +1,6 @@
 """Updates a mirror from a node, a ledger export or a data directory. No source is trusted."""
 
+import random
 import re
 import shutil
 import time
@@ -7,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
-from itertools import islice
+from heapq import nsmallest
 from pathlib import Path
 
 import msgspec
@@ -54,7 +55,10 @@ RETRY_INTERVAL_MS = 600_000
 """Interval at which a source is asked again for withheld attachments."""
 
 RETRIED_ATTACHMENTS_MAX = 100_000
-"""Maximum number of withheld attachments that one sync asks for."""
+"""Maximum number of withheld attachments that one sync asks for.
+
+They are chosen at random, so that those which never arrive do not block the others.
+"""
 
 EVIDENCE_LEAVES_MAX = 100_000
 """Maximum number of a rejected source's leaves that are kept."""
@@ -339,7 +343,8 @@ class _Sync:
         with MirrorSource(self._path, status) as ledger:
             pairs = ledger.scan(MISSING_ATTACHMENT, prefix_end(MISSING_ATTACHMENT))
             indexes = (store_keys.read_number(key[1:]) for key, _ in pairs)
-            return list(islice(indexes, RETRIED_ATTACHMENTS_MAX))
+            sample = nsmallest(RETRIED_ATTACHMENTS_MAX, indexes, key=lambda _: random.random())  # noqa: S311
+        return sorted(sample)
 
     def _add_attachments(
         self, store: LevelDbScratchStore, source: LedgerSource, missing: Sequence[int]

@@ -103,6 +103,25 @@ def test_incremental_tables_equal_rebuilt_ones_and_withheld_items_arrive_later(
     assert_mirrors(path, certified)
 
 
+@pytest.mark.slow
+def test_attachment_that_never_arrives_does_not_block_later_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sync_module, "RETRIED_ATTACHMENTS_MAX", 1)
+    ledger, path, keys = make_sample_ledger(), tmp_path / "mirror", []
+    for _ in range(2):
+        ledger.read("housing", "civil-affairs", 2)
+        ledger.branch.certify(ledger.branch.consortium.departments)
+        keys.append(store_keys.attached_key(LeafIndex(ledger.branch.checkpoint.tree_size - 2)))
+    source = ledger.branch.copy()
+    del source.values[keys[0]], source.values[keys[1]]
+    status = sync(source, path).status
+    assert status and status.missing_attachments == 2
+    source.values[keys[1]] = ledger.branch.values[keys[1]]
+    statuses = (sync(source, path, retry_now=True).status for _ in range(40))  # each has even odds
+    assert any(each and each.missing_attachments == 1 for each in statuses)
+
+
 def test_sync_with_nothing_new_opens_neither_store_nor_tables(
     branch: Branch, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
