@@ -174,7 +174,7 @@ async def get_access_log(
 async def list_accesses(
     department: DepartmentContext, person: SignedInPerson, since_ms: int, until_ms: int | None
 ) -> AccessList:
-    """List the newest `ENTRIES_MAX` accesses in a time range, reading only the periods needed.
+    """List all accesses in a time range, reading only the periods needed.
 
     Raises:
         Problem: The person's rate limit is exceeded.
@@ -189,21 +189,21 @@ async def list_accesses(
         if period.end_ms <= since_ms or (until_ms is not None and until_ms <= period.start_ms):
             continue
         results = await _query_period(department, person, periods, period.number)
-        log = await in_thread(_build_entries, department, results, request, executor=REQUEST_POOL)
-        recent = await in_thread(_build_recent, department, results, request, executor=REQUEST_POOL)
+        log = await in_thread(
+            _build_entries, department, results, request, is_paged=False, executor=REQUEST_POOL
+        )
+        recent = await in_thread(
+            _build_recent, department, results, request, is_paged=False, executor=REQUEST_POOL
+        )
         entries += sorted(recent.entries + log.entries, key=lambda entry: -entry.time_ms)
-        missing.update(recent.missing)
+        missing.update(recent.missing, (each.provider for each in results if each.recent.has_more))
         logs = [each.response for each in results if each.response is not None]
         for notice in await in_thread(_load_notices, department, logs, executor=REQUEST_POOL):
             notices[notice.grant_id] = notice
         missing.update(each.provider for each in results if each.missing is not None)
         interrupted += (each.interrupted for each in results if each.interrupted is not None)
-        if log.has_more or len(entries) >= ENTRIES_MAX:
-            break
     uncovered = await list_uncovered(department, since_ms=since_ms)
-    return AccessList(
-        entries[:ENTRIES_MAX], list(notices.values()), sorted(missing), uncovered, interrupted
-    )
+    return AccessList(entries, list(notices.values()), sorted(missing), uncovered, interrupted)
 
 
 class History(NamedTuple):
@@ -644,7 +644,11 @@ class _Entries:
 
 
 def _build_entries(
-    department: DepartmentContext, results: Sequence[_ProviderResult], request: AccessLogRequest
+    department: DepartmentContext,
+    results: Sequence[_ProviderResult],
+    request: AccessLogRequest,
+    *,
+    is_paged: bool = True,
 ) -> _Entries:
     """Build the proven entries for the requested period, newest first. Blocks."""
     with open_snapshot(department) as view:
@@ -656,11 +660,15 @@ def _build_entries(
             if accesses
         ]
         named = frozenset().union(*(result.named for result in results))
-        return _merge_accesses(view, lists, named, request.since_ms, proven=True)
+        return _merge_accesses(view, lists, named, request.since_ms, proven=True, is_paged=is_paged)
 
 
 def _build_recent(
-    department: DepartmentContext, results: Sequence[_ProviderResult], request: AccessLogRequest
+    department: DepartmentContext,
+    results: Sequence[_ProviderResult],
+    request: AccessLogRequest,
+    *,
+    is_paged: bool = True,
 ) -> RecentView:
     """Build the entries that are not proven yet, newest first. Blocks."""
     accesses = [each for result in results for each in result.recent.accesses]
@@ -671,7 +679,7 @@ def _build_recent(
     named = frozenset(each.access for each in accesses if each.is_named)
     with open_snapshot(department) as view:
         lists = [_iter_accesses(view, *item, request.until_ms) for item in by_grant.items()]
-        log = _merge_accesses(view, lists, named, request.since_ms, proven=False)
+        log = _merge_accesses(view, lists, named, request.since_ms, proven=False, is_paged=is_paged)
     return RecentView(
         entries=log.entries,
         missing=sorted({each.provider for each in results if not each.recent.is_whole}),
@@ -686,15 +694,20 @@ def _merge_accesses(
     since_ms: int,
     *,
     proven: bool,
+    is_paged: bool,
 ) -> _Entries:
-    """Merge lists that are ordered newest first, and combine each day's folded accesses."""
+    """Merge lists that are ordered newest first, and combine each day's folded accesses.
+
+    Args:
+        is_paged: Whether to stop at `ENTRIES_MAX` or `ACCESSES_READ_MAX`, and set `has_more`.
+    """
     log = _Entries()
     days: dict[tuple[object, ...], AccessLogEntry] = {}
     newest = heapq.merge(*lists, key=lambda item: -item.indexed.time_ms)
     for number, access in enumerate(newest):
         if access.indexed.time_ms < since_ms:
             break
-        if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
+        if is_paged and (number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX):
             log.has_more = True
             break
         entry = _build_entry(view, access, is_named=access.indexed.access in named, proven=proven)

@@ -384,7 +384,7 @@ def test_provider_that_publishes_no_index_is_reported(
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-def test_earlier_accesses_are_reached_by_narrowing_period(
+def test_earlier_accesses_are_reached_by_narrowing_period_or_by_offset(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(my_data, "ACCESSES_READ_MAX", 2)
@@ -400,6 +400,15 @@ def test_earlier_accesses_are_reached_by_narrowing_period(
             pair, id_tokens.token(ADA), until_ms=newest.entries[-1].time_ms
         )
         assert not earlier.has_more and [each.case for each in earlier.entries] == ["1", "0"]
+
+        secret = pair.consumer.tokens.add(name="tracker", role="portal", expires_at_ms=2**50)
+        headers = {"Authorization": f"Bearer {secret}", "X-Road-UserId": ADA}
+        headers["Concordat-ID-Token"] = id_tokens.token(ADA)
+        transport = httpx2.ASGITransport(app=make_app(pair.consumer))
+        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+            query = {"userCode": ADA, "offset": "3"}
+            last = (await client.get("/v2/findUsage", params=query, headers=headers)).json()
+        assert (last["totalUsages"], len(last["usages"])) == (4, 1)
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 

@@ -65,7 +65,7 @@ class DataTrackerUsages(BaseModel):
     """Accesses to the person's data, newest first.
 
     Attributes:
-        totalUsages: Number of accesses in the period, up to 1,000 besides exports.
+        totalUsages: Number of accesses in the period, regardless of `offset` and `limit`.
         missing: Departments whose part of the range is missing or incomplete.
             This and the following fields are extensions to Data Tracker.
         person: The numbers that were searched.
