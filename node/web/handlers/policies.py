@@ -14,9 +14,6 @@ from node.web.handlers.scope import check_scope
 from node.web.handlers.submit import WriteOptions, write
 from node.web.tokens import Token
 
-SIMULATED_MAX = 1_000
-"""How many of the latest grant requests a simulation covers."""
-
 
 async def publish_policy(
     department: DepartmentContext,
@@ -37,7 +34,7 @@ async def publish_policy(
 def simulate_policy(
     department: DepartmentContext, token: Token, name: str, payload: PolicyBody
 ) -> list[PolicySimulationResult]:
-    """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
+    """Simulate a policy on all requests for the dataset, without writing anything."""
     _validate(department, name, payload)
     publisher = department.name
     check_scope(token, f"{publisher}/{name}")
@@ -46,7 +43,7 @@ def simulate_policy(
         if offered is None:
             raise Problem("not-found", f"there is no dataset {publisher}/{name}")
         results: list[PolicySimulationResult] = []
-        for grant_id in view.list_items(grants_list(publisher, name)).latest(SIMULATED_MAX):
+        for grant_id in reversed(view.list_items(grants_list(publisher, name))):
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
             if grant_state.emergency is not None:

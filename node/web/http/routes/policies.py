@@ -56,7 +56,7 @@ async def publish_policy(
 def simulate_policy(
     department: DepartmentDep, token: Steward, name: NamePath, payload: PolicyBody
 ) -> list[PolicySimulationResult]:
-    """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
+    """Simulate a policy on all requests for the dataset, without writing anything."""
     return policies.simulate_policy(department, token, name, payload)
 
 
