@@ -56,16 +56,18 @@ class CellBuilder:
 
     def __init__(self, ctx: PageContext, view: LedgerView, query: str = "") -> None:
         self._ctx = ctx
-        self._view = view
         self._query = f"?{query}" if query else ""
         self._load_description = cache(
             partial(load_description, view, translator=ctx.translator, with_removed=True)
         )
         self._terms = get_current_terms(view)
+        # A table can have thousands of rows, which name the same few departments and datasets.
+        self._get_member = cache(partial(get_member, view))
+        self._get_dataset = cache(partial(get_dataset, view))
 
     def department(self, name: str) -> Cell:
         """Return a department's title."""
-        member = get_member(self._view, name)
+        member = self._get_member(name)
         if member is None:
             return Cell(name)
         return self._link(self._ctx.translator.localize(member) or name, f"departments/{name}")
@@ -73,7 +75,7 @@ class CellBuilder:
     def dataset(self, dataset_id: str) -> Cell:
         """Return the title of the dataset or service "publisher/name"."""
         publisher, _, name = dataset_id.partition("/")
-        dataset = get_dataset(self._view, publisher, name) if name else None
+        dataset = self._get_dataset(publisher, name) if name else None
         if dataset is None:
             return Cell(dataset_id)
         return self._link(self._ctx.translator.localize(dataset), f"datasets/{dataset_id}")

@@ -226,7 +226,7 @@ def get_breakdown(
     *,
     by: Dimension | tuple[Dimension, ...],
 ) -> list[BreakdownRow]:
-    """Return the figures per group, most served first, for at most `ROWS_MAX` groups.
+    """Return the figures per group, most served first.
 
     Groups without requests in the period and the one before are omitted. There is no
     comparison with a period that began before sharing did.

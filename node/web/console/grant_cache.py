@@ -2,29 +2,22 @@
 
 The ledger state has no such index. The first lookup scans all grants, and later lookups read only
 the blocks added since. The index stays empty until it is first used.
+
+A lookup returns every match. Callers select and count first, and only then show a part (`paging`).
 """
 
 import threading
 from collections.abc import Callable, Iterator
 from functools import cache
-from itertools import islice
-from operator import itemgetter
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, get_next_action
-from ledger.quotas import select_fairly
 from node.replication.storage.ledger_view import LedgerView
 
 INCREMENTAL_LEAVES_MAX = 50_000
 """Number of new leaves above which a full rescan is faster than an incremental update."""
-
-READ_MAX = 1_000
-"""Maximum number of grants loaded for one page.
-
-The limit is divided fairly among consumers, so that none can crowd out the others or slow the page.
-"""
 
 RECENT_MS = 14 * DAY_MS
 """How long a consumer is shown that its access has changed. Ended grants stay indexed that long."""
@@ -102,8 +95,7 @@ class GrantCache:
             self._refresh(view)
             grant_ids = sorted(self._legal_hold_ids)
         grants = filter(None, (get_grant(view, grant_id) for grant_id in grant_ids))
-        own = (each for each in grants if department in (each.consumer, each.request.provider))
-        return list(islice(own, READ_MAX))
+        return [each for each in grants if department in (each.consumer, each.request.provider)]
 
     def between(
         self, view: LedgerView, consumer: str, provider: str, *, now_ms: int
@@ -163,7 +155,7 @@ class GrantCache:
         *,
         include_ended: bool = False,
     ) -> Iterator[Grant]:
-        """Yield up to `READ_MAX` matching grants, and evict those that ended long ago."""
+        """Yield the matching grants, and evict those that ended long ago."""
         with self._lock:
             self._refresh(view)
             expired_ids = [
@@ -172,11 +164,11 @@ class GrantCache:
             for grant_id in expired_ids:
                 del self._summaries[grant_id]
             matches = [
-                (grant_id, summary.consumer)
+                grant_id
                 for grant_id, summary in self._summaries.items()
                 if (include_ended or now_ms < summary.open_until_ms) and predicate(summary)
             ]
-        for grant_id, _ in select_fairly(matches, READ_MAX, owner_of=itemgetter(1)):
+        for grant_id in matches:
             grant = get_grant(view, grant_id)
             if grant is not None:
                 yield grant

@@ -1,6 +1,5 @@
 """Finds what a department has to do next before it shares data, for `next_step.html`."""
 
-from itertools import islice
 from typing import Literal, NamedTuple
 
 from contracts.catalogue import get_dataset
@@ -9,9 +8,6 @@ from contracts.grants import find_grant_usability_refusal, serves_my_data
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.page_context import PageContext
 from node.web.handlers.catalogue_search import is_internal
-
-DATASETS_READ_MAX = 500
-"""Maximum number of datasets that are read. Later ones do not affect the step."""
 
 
 class NextStep(NamedTuple):
@@ -49,7 +45,7 @@ def _find_stewards_step(ctx: PageContext, view: LedgerView, *, is_alone: bool) -
         return step
     if unpublished := list_unpublished_datasets(ctx):
         return NextStep("publish", unpublished[0])
-    datasets = islice(view.iter_offered_datasets(), DATASETS_READ_MAX)
+    datasets = view.iter_offered_datasets()
     publishers = {each.publisher for each in datasets if not is_internal(each, name)}
     if publishers - {name}:
         return NextStep("request")

@@ -15,6 +15,7 @@ import json
 import re
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from email.message import EmailMessage
@@ -505,13 +506,19 @@ class Notifier:
         shown = select_fairly(
             notifications,
             SHOWN_MAX,
-            # Many changes to a provider's datasets must not crowd out its other items.
-            owner_of=lambda each: f"{each.origin} {each.dataset_change is None}",
+            # A department's many requests or changed datasets must not crowd out its revocation.
+            owner_of=lambda each: (each.origin, each.sentence),
         )
         parts, subject = ["\n".join(self._describe(each)) for each in shown], EMAIL_SUBJECT
-        if len(notifications) > SHOWN_MAX:
-            more = translator(MORE, count=translator.format_number(len(notifications) - SHOWN_MAX))
-            parts.append(f"{more}\n{url}")
+        omitted = Counter(each.sentence for each in notifications)
+        omitted -= Counter(each.sentence for each in shown)
+        if omitted:
+            more = translator(MORE, count=translator.format_number(omitted.total()))
+            kinds = [
+                f"  {translator(sentence)} ({translator.format_number(count)})"
+                for sentence, count in omitted.items()
+            ]
+            parts.append("\n".join([more, *kinds, url]))
         if role == "operator":
             intro = translator(WARNINGS_INTRO, node=self._describe_node())
             parts, subject = [f"{intro}\n{url}", *parts], WARNINGS_SUBJECT

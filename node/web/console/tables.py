@@ -59,9 +59,9 @@ class Table:
     shown_max: int = 100
     is_incomplete: bool = False
 
-    def iter_cells(self) -> Iterator[list[Cell]]:
-        """Yield the rows, with every value as a `Cell`."""
-        for row in self.rows:
+    def iter_cells(self, count: int | None = None) -> Iterator[list[Cell]]:
+        """Yield the first `count` rows, or all, with every value as a `Cell`."""
+        for row in self.rows[:count]:
             yield [cell if isinstance(cell, Cell) else Cell(cell) for cell in row]
 
     def without_empty_column(self, heading: str) -> Table:
@@ -74,10 +74,10 @@ class Table:
         return replace(self, columns=columns, rows=rows)
 
     def find_numeric_columns(self) -> set[int]:
-        """Return the indexes of the columns that contain numbers."""
+        """Return the indexes of the columns that contain numbers on the page."""
         return {
             index
-            for row in self.iter_cells()
+            for row in self.iter_cells(self.shown_max)
             for index, cell in enumerate(row)
             if isinstance(cell.value, int | float)
         }

@@ -17,7 +17,7 @@ from node.web.console.page_context import PageContext
 from node.web.console.periods import PeriodChoice
 from node.web.console.tables import Cell, Table, Value
 from node.web.handlers.ledger_reads import open_snapshot
-from node.web.statistics.reader import ROWS_MAX, Selection
+from node.web.statistics.reader import Selection
 
 
 def build_usage_table(
@@ -55,7 +55,7 @@ def build_usage_table(
                 row += _build_totals(group, choice, previous)
                 rows.append([cell for cell, column in zip(row, columns, strict=True) if column[1]])
     headings = [heading for heading, is_shown in columns if is_shown]
-    return Table(name, caption, headings, rows, is_incomplete=len(groups) >= ROWS_MAX)
+    return Table(name, caption, headings, rows)
 
 
 def _build_usage_row(
@@ -99,19 +99,12 @@ def get_used_versions(
 
 
 def build_dependents_table(
-    ctx: PageContext,
-    name: str,
-    caption: str,
-    grants: Sequence[Grant],
-    choice: PeriodChoice,
-    *,
-    is_incomplete: bool,
+    ctx: PageContext, name: str, caption: str, grants: Sequence[Grant], choice: PeriodChoice
 ) -> Table:
     """Return grants with the applications that they name, those most used in the period first."""
     _ = ctx.translator
     groups = get_breakdown(ctx, Selection(), choice, by="grant_id")
     served = {bytes.fromhex(group.key[0]): group.totals.served for group in groups}
-    unlisted = 0 if len(groups) < ROWS_MAX else None  # unknown if the statistics were truncated
     with open_snapshot(ctx.department) as view:
         cells = CellBuilder(ctx, view, choice.query)
         rows = [
@@ -122,7 +115,7 @@ def build_dependents_table(
                 cells.dataset(grant.request.dataset_name),
                 cells.department(grant.request.provider),
                 total_cell(
-                    served.get(grant.grant_id, unlisted),
+                    served.get(grant.grant_id, 0),
                     "served",
                     choice,
                     grant=grant.grant_id.hex(),
@@ -134,4 +127,4 @@ def build_dependents_table(
         *(_("Consumer"), _("Applications"), _("Purpose")),
         *(_("Dataset"), _("Provider"), _("Requests served")),
     )
-    return Table(name, caption, columns, rows, is_incomplete=is_incomplete)
+    return Table(name, caption, columns, rows)

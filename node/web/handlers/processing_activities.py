@@ -7,7 +7,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download, render_sheet
 from node.web.handlers.grant_descriptions import iter_grants
 from node.web.handlers.ledger_reads import open_snapshot
-from node.web.handlers.processing_record import build_processing_record
+from node.web.handlers.processing_record import build_processing_record, select_activities
 from node.web.handlers.scope import check_unscoped
 from node.web.tokens import Token
 
@@ -24,7 +24,6 @@ def get_processing_record(
     now_ms = department.node.ledger_clock.now_ms()
     translator = Language(language, department.node.config.console.zone)
     with open_snapshot(department) as view:
-        sheet = build_processing_record(
-            view, name, iter_grants(view, name), translator, now_ms=now_ms
-        )
+        grants = select_activities(view, iter_grants(view, name), now_ms=now_ms)
+        sheet = build_processing_record(view, name, grants, translator, now_ms=now_ms)
     return render_sheet(sheet, f"processing-activities-{name}.{file_format}", now_ms=now_ms)

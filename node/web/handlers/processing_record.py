@@ -5,11 +5,11 @@ of China's PIPL requires when personal information is provided to another handle
 does not know is marked as not recorded, for the data protection officer to complete.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from functools import cache, partial
 
 from common.i18n import Language
 from common.workbook import Sheet
-from contracts.catalogue import Dataset
 from contracts.grants import Grant, find_retirement_refusal
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import (
@@ -21,19 +21,31 @@ from node.web.handlers.grant_descriptions import (
 )
 
 
+def select_activities(view: LedgerView, grants: Iterable[Grant], *, now_ms: int) -> list[Grant]:
+    """Return the grants that are in force for personal data, sorted by dataset and recipient.
+
+    A suspended grant counts as in force.
+    """
+    in_force = (
+        grant
+        for grant in grants
+        if grant.status in ("approved", "suspended") and now_ms < grant.request.valid_until_ms
+        if find_retirement_refusal(view, grant) is None
+        if get_grant_dataset(view, grant).is_personal
+    )
+    return sorted(
+        in_force, key=lambda each: (each.request.dataset_name, each.consumer, each.grant_id)
+    )
+
+
 def build_processing_record(
     view: LedgerView, department: str, grants: Iterable[Grant], _: Language, *, now_ms: int
 ) -> Sheet:
-    """Return one row for each of the department's `grants` that is in force for personal data.
-
-    A suspended grant counts as in force. Rows are sorted by dataset and recipient.
-    """
+    """Return one row for each of a department's grants from `select_activities`."""
+    load_titles = cache(partial(load_field_titles, view, language=_))
     activities = [
-        _describe_activity(view, department, grant, dataset, _)
-        for grant in sorted(grants, key=lambda each: (each.request.dataset_name, each.consumer))
-        if grant.status in ("approved", "suspended") and now_ms < grant.request.valid_until_ms
-        if find_retirement_refusal(view, grant) is None
-        if (dataset := get_grant_dataset(view, grant)).is_personal
+        _describe_activity(view, department, grant, load_titles(grant.request.dataset_name), _)
+        for grant in grants
     ]
     notes = (
         _("Controller (a): %(name)s.") % {"name": get_department_title(view, department, _)},
@@ -50,10 +62,10 @@ def build_processing_record(
 
 
 def _describe_activity(
-    view: LedgerView, department: str, grant: Grant, dataset: Dataset, _: Language
+    view: LedgerView, department: str, grant: Grant, titles: Mapping[str, str], _: Language
 ) -> dict[str, str]:
     request, unknown = grant.request, _("not recorded")
-    titles = load_field_titles(view, request.dataset_name, _)
+    dataset = get_grant_dataset(view, grant)
     measures = {
         _("Only the granted fields are released, over TLS, after their receipt is certified."): (
             dataset.offer.delivery == "nodes" and dataset.service is None

@@ -5,7 +5,6 @@
 import json
 import sqlite3
 from collections.abc import Sequence
-from operator import itemgetter
 
 from common.statistics.anomalies import (
     BASELINE_WEEKS,
@@ -18,11 +17,7 @@ from common.statistics.anomalies import (
     GrantActivity,
 )
 from common.statistics.usage_stats import COUNTER_NAMES, GrantNames, Usage
-from ledger.quotas import select_fairly
 from node.web.statistics.database import COUNTER_SUMS, DAYS, HOURS, NO_USAGE
-
-ALERT_CANDIDATES_MAX = 1_000
-"""Maximum grants per day that are evaluated for alerts, divided fairly among providers."""
 
 
 def query_alert_candidates(
@@ -33,13 +28,14 @@ def query_alert_candidates(
     lines = _select_lines(db, hours, off_hours, own_department)
     past_exchanges = _query_past_exchanges(db, lines, hours)
     baselines = _query_baselines(db, lines, day)
+    # Comparing the two tables' columns would scan `purposes`, because their affinities differ.
     sql = """
         SELECT grant_id, consumer, provider, dataset,
-            (SELECT min(first_ms) FROM purposes WHERE purposes.line = lines.line)
-        FROM lines WHERE line = ?"""
+            (SELECT min(first_ms) FROM purposes WHERE line = :line)
+        FROM lines WHERE line = :line"""
     candidates = []
     for line, usage in _query_hourly_usage(db, lines, hours).items():
-        *names, first_ms = db.execute(sql, (line,)).fetchone()
+        *names, first_ms = db.execute(sql, {"line": line}).fetchone()
         baseline = baselines.get(line, NO_USAGE)
         candidates.append(
             GrantActivity(GrantNames(*names), usage, past_exchanges[line], baseline, first_ms)
@@ -52,7 +48,7 @@ def _select_lines(
 ) -> list[int]:
     """Return the department's own lines, and those that reach the minimum of some alert rule."""
     sql = """
-        SELECT line, provider FROM counts JOIN lines USING (line)
+        SELECT line FROM counts JOIN lines USING (line)
         WHERE span = :span AND at >= :first AND at < :stop
         GROUP BY line
         HAVING provider = :own_department
@@ -61,7 +57,7 @@ def _select_lines(
             OR total(violations) >= :denied_min
             OR total(exchanges) - total(settled) >= :missing_min
             OR total(exchanges) FILTER (WHERE at IN (SELECT value FROM json_each(:off_hours))) > 0
-        ORDER BY max(exchanges) DESC"""
+        """
     parameters = {
         "span": HOURS,
         "first": hours.start,
@@ -73,8 +69,7 @@ def _select_lines(
         "missing_min": MISSING_MIN,
         "off_hours": json.dumps(off_hours),
     }
-    rows = select_fairly(db.execute(sql, parameters), ALERT_CANDIDATES_MAX, owner_of=itemgetter(1))
-    return [line for line, _provider in rows]
+    return [line for (line,) in db.execute(sql, parameters)]
 
 
 def _query_past_exchanges(

@@ -1,12 +1,13 @@
 """Queries of the usage statistics, whose tables `node.web.statistics.database` describes.
 
-Three SQLite idioms recur:
+Two SQLite idioms recur:
 
 - A list is bound as one JSON parameter, and read with `json_each`.
 - `a CROSS JOIN b` is an inner join that SQLite does not reorder: it loops over `a` and looks up the
   rows of `b` by key. This keeps it from scanning the tables that grow with the ledger.
-- `ORDER BY row_number() OVER (PARTITION BY provider ...)` returns each provider's first row, then
-  each one's second, and so on. A `LIMIT` is thus divided fairly among them.
+
+No result is truncated, because callers filter and count it. Its size grows with the number of
+grants in use, not with the number of requests.
 """
 
 # ruff: noqa: S608 (only column lists and two constant CTEs are interpolated into SQL)
@@ -49,11 +50,10 @@ from node.web.statistics.database import (
     cover_period,
 )
 
-ROWS_MAX = 2_000
-"""Maximum rows in a query result.
+APPLICATIONS_MAX = 100
+"""Applications that a breakdown names for one grant. The less used ones are summed as unnamed.
 
-The limit is divided fairly among providers, which write the receipts, so that one with many grants
-cannot crowd out the others.
+A grant has far fewer, but its provider writes the receipts, and could invent any number of names.
 """
 
 DISCONNECT_CHECK_STEPS = 500_000
@@ -153,7 +153,7 @@ class UsageStatsReader:
     ) -> tuple[GrantUsage, ...]:
         """Return the usage and purposes per grant in a period, most used first.
 
-        The result has at most `ROWS_MAX` rows, and omits grants without any activity.
+        Grants without any activity are omitted.
         """
         sql = f"""
             WITH ranges AS ({_RANGES})
@@ -162,15 +162,13 @@ class UsageStatsReader:
             WHERE at >= ranges.first AND at < ranges.stop
                 AND :provider IN (:any, provider) AND :consumer IN (:any, consumer)
                 AND grant_id NOT IN (SELECT grant_id FROM grants WHERE is_my_data)
-            GROUP BY line
-            ORDER BY row_number() OVER (PARTITION BY provider ORDER BY total(exchanges) DESC, line)
-            LIMIT :limit"""
+            GROUP BY line"""
         with self._read_transaction() as db:
             bucket_calendar = _query_bucket_calendar(db)
             ranges = _encode_ranges(
                 bucket_calendar, bucket_calendar.round_outwards(since_ms, until_ms)
             )
-            parameters = _bind_parties(provider, consumer) | {"ranges": ranges, "limit": ROWS_MAX}
+            parameters = _bind_parties(provider, consumer) | {"ranges": ranges}
             rows = db.execute(sql, parameters).fetchall()
             codes = _query_codes(db, [line for line, *_ in rows], ranges)
             usages = [
@@ -234,16 +232,15 @@ class UsageStatsReader:
             rows = db.execute(sql, (leaves.start, leaves.stop, limit))
             return [index for (index,) in rows], indexed_count
 
-    def exports(self, since_ms: int, until_ms: int, *, limit: int) -> list[GrantExports]:
-        """Return a period's exports per grant, latest first. Providers share the limit fairly."""
+    def exports(self, since_ms: int, until_ms: int) -> list[GrantExports]:
+        """Return a period's exports per grant, latest first."""
         sql = """
             SELECT max(time_ms) AS last_ms, grant_id, sum(exports), CAST(total(rows) AS INTEGER)
             FROM exports JOIN grants USING (grant_id)
             WHERE time_ms >= ? AND time_ms < ?
-            GROUP BY grant_id
-            ORDER BY row_number() OVER (PARTITION BY provider ORDER BY max(time_ms) DESC) LIMIT ?"""
+            GROUP BY grant_id"""
         with self._read_transaction() as db:
-            rows = db.execute(sql, (since_ms, until_ms, limit))
+            rows = db.execute(sql, (since_ms, until_ms))
             return sorted(map(GrantExports._make, rows), reverse=True)
 
     def totals(
@@ -257,7 +254,6 @@ class UsageStatsReader:
     ) -> dict[tuple[str, ...], Totals]:
         """Return the totals of a period, by group.
 
-        Beyond `ROWS_MAX` groups, those of each provider with the most served requests are kept.
         The bounds are rounded down to the finest resolution that is still retained, so adjacent
         periods do not overlap.
 
@@ -287,10 +283,13 @@ class UsageStatsReader:
                     WHERE at >= ranges.first AND at < ranges.stop
                     GROUP BY grant_id, application)
             SELECT sums.*, consumer, provider, dataset, purpose,
-                consumer || '/' || coalesce(named, sole_application) AS application
+                consumer || '/' || iif(
+                    row_number() OVER (PARTITION BY grant_id ORDER BY served DESC, named)
+                        <= :applications_max,
+                    coalesce(named, sole_application), '') AS application
             FROM sums CROSS JOIN selected_grants USING (grant_id)
             WHERE :application IS NULL OR :application = coalesce(named, sole_application)"""
-        parameters = _bind_selection(selection, scope)
+        parameters = _bind_selection(selection, scope) | {"applications_max": APPLICATIONS_MAX}
         with self._read_transaction() as db:
             bucket_calendar = _query_bucket_calendar(db)
             buckets = bucket_calendar.round_down(since_ms, until_ms, span_ms_max=DAY_MS)
@@ -392,8 +391,8 @@ class UsageStatsReader:
                     OR (provider IN offline AND is_routine AND NOT has_external_delivery))
                 AND (:application IS NULL
                     OR instr(',' || applications || ',', ',' || :application || ','))
-            GROUP BY dataset ORDER BY dataset LIMIT :limit"""
-        parameters = _bind_selection(selection, scope) | {"limit": ROWS_MAX}
+            GROUP BY dataset ORDER BY dataset"""
+        parameters = _bind_selection(selection, scope)
         parameters |= {"offline": json.dumps(offline), "since_ms": since_ms, "now_ms": now_ms}
         with self._read_transaction() as db:
             rows = db.execute(sql, parameters).fetchall()
@@ -416,18 +415,10 @@ class UsageStatsReader:
                 AND is_confirmed
                 AND (:application IS NULL
                     OR instr(',' || applications || ',', ',' || :application || ','))
-            ORDER BY requested_ms DESC LIMIT :limit"""
-        parameters = _bind_selection(selection, scope) | {"now_ms": now_ms, "limit": ROWS_MAX}
+            ORDER BY requested_ms DESC"""
+        parameters = _bind_selection(selection, scope) | {"now_ms": now_ms}
         with self._read_transaction() as db:
             return [grant_id for (grant_id,) in db.execute(sql, parameters)]
-
-    def confirmed_emergencies(self, *, limit: int) -> list[str]:
-        """Return the ids of each consumer's newest confirmed emergencies, including ended ones."""
-        sql = """
-            SELECT grant_id FROM grants WHERE is_confirmed
-            ORDER BY row_number() OVER (PARTITION BY consumer ORDER BY requested_ms DESC) LIMIT ?"""
-        with self._read_transaction() as db:
-            return [grant_id for (grant_id,) in db.execute(sql, (limit,))]
 
     def alert_candidates(
         self, day: int, *, off_hours: Sequence[int], own_department: str
@@ -513,13 +504,7 @@ def _group_grant_totals(
     db: sqlite3.Connection, dimensions: Sequence[Dimension]
 ) -> dict[tuple[str, ...], Totals]:
     keys = ", ".join(dimensions) or "NULL"  # grouping by a constant gives a single group
-    sql = f"""
-        SELECT {keys}, {TOTAL_SUMS} FROM grant_totals
-        GROUP BY {keys}
-        ORDER BY row_number() OVER (PARTITION BY min(provider) ORDER BY total(served) DESC, {keys}),
-            total(served) DESC, {keys}
-        LIMIT ?"""
-    rows = db.execute(sql, (ROWS_MAX,))
+    rows = db.execute(f"SELECT {keys}, {TOTAL_SUMS} FROM grant_totals GROUP BY {keys}")
     return {row[: len(dimensions)]: _parse_totals(row[-len(TOTAL_NAMES) :]) for row in rows}
 
 

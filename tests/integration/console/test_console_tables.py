@@ -11,7 +11,7 @@ from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.gateway.exchange.consumer.client import DataRequest
-from node.web.console.views import catalogue, grant_history
+from node.web.console.views import catalogue
 
 pytestmark = pytest.mark.slow
 
@@ -42,9 +42,7 @@ async def check_catalogue(visit: ConsoleClient, monkeypatch: pytest.MonkeyPatch)
     assert {row["Department"] for row in consumers} == {"Service Desk"}
 
 
-async def check_other_tables(
-    pair: Pair, visit: ConsoleClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def check_other_tables(pair: Pair, visit: ConsoleClient) -> None:
     members = await download_table(visit, "/console/consortium", "members")
     assert [row["Department"] for row in members] == ["Registry", "Service Desk"]
     [peer] = await download_table(visit, "/console/node", "nodes")
@@ -52,8 +50,6 @@ async def check_other_tables(
     grant_page = f"/console/requests/{pair.grant_id.hex()}"
     history = await download_table(visit, grant_page, "history")
     assert (history[-1]["Action"], history[-1]["Record"]) == ("request", pair.grant_id.hex())
-    monkeypatch.setattr(grant_history, "DOWNLOADED_MAX", 1)
-    assert "incomplete" in (await download_table(visit, grant_page, "history"))[-1]["Time"]
     assert (await visit("/console/consortium?download=history")).status_code == 404
     async with console_session(pair.provider, "delegate", "dan") as delegate:
         for url in (f"{grant_page}?download=history", "/console/access-log?download=access-log"):
@@ -141,7 +137,7 @@ def test_pages_drill_down_and_offer_their_tables(
         await _submit(pair.provider, "dataset.publish", offer, None, document=encode(description))
         async with console_session(pair.provider, "steward") as visit:
             await check_catalogue(visit, monkeypatch)
-            await check_other_tables(pair, visit, monkeypatch)
+            await check_other_tables(pair, visit)
             await use_data(pair, visit)
             await check_departments(visit)
             await check_application_and_dataset(visit)

@@ -33,11 +33,10 @@ from node.errors import Unavailable
 from node.outbound import mail as mailing
 from node.replication.credentials.record_signer import UnsignedRecord
 from node.replication.replica.ports import Accepted
-from node.web.console import grant_cache, notifications
+from node.web.console import notifications
 from node.web.console.grant_cache import GrantCache
 from node.web.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.ledger_reads import open_snapshot
 
 
 @pytest.mark.slow
@@ -115,31 +114,6 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             await theirs.poll()
             assert server.mails[-1]["Subject"] == "Concordat: 待办事项 (1)"
             assert "关于您申请的一个问题等待您答复: 居民" in server.mails[-1].get_content()
-
-    run(tmp_path, scenario)
-
-
-def test_request_flood_from_one_department_does_not_hide_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(grant_cache, "READ_MAX", 2)
-
-    async def scenario(harness: Harness) -> None:
-        about = Description("Flats", "", (Field("flat", "text", "number"),), None)
-        offer = DatasetOffer("flats", "public", "open", True)
-        await write_record(harness.consumer, "dataset.publish", offer, encode(about))
-        flats = msgspec.structs.replace(
-            harness.sample_request, provider="service-desk", dataset="flats", fields=("flat",)
-        )
-        for _ in range(3):
-            await harness.write(harness.consumer, "grant.request", harness.sample_request)
-        await harness.write(harness.provider, "grant.request", flats)
-        now_ms = harness.provider.node.clock.now_ms()
-        with open_snapshot(harness.provider) as view:
-            waiting = GrantCache().for_department(view, "registry", now_ms=now_ms, until_ms=0)
-            assert sorted(each.consumer for each in waiting) == ["registry", "service-desk"]
-            [reader] = GrantCache().for_dataset(view, "registry", "residents", now_ms=now_ms)
-            assert reader.grant_id == harness.sample_grant_id  # the pending requests do not hide it
 
     run(tmp_path, scenario)
 

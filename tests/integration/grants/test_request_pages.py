@@ -12,7 +12,6 @@ from support.grant_harness import Harness, emergency, make_query, run
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from node.admin.dev import _PEOPLE
 from node.admin.server.app import make_app
-from node.web.console import grant_cache
 from node.web.console.grant_cache import GrantCache
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.schemas.exchanges import ExchangeRequestBody
@@ -76,11 +75,7 @@ def test_request_page_lists_required_approvers(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_ended_grants_do_not_hide_pending_request(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(grant_cache, "READ_MAX", 1)
-
+def test_ended_grants_do_not_hide_pending_request(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         await harness.write(harness.consumer, "emergency.start", emergency(harness))
         asked = await harness.write(harness.consumer, "grant.request", harness.sample_request)

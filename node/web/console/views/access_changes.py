@@ -9,17 +9,18 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from common.i18n import N_
-from contracts.catalogue import DatasetWithdraw, get_dataset
+from contracts.catalogue import DatasetVersion, DatasetWithdraw, get_dataset
 from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import RECENT_MS, GrantCache
-from node.web.console.views.dataset_changes import DatasetChange, list_dataset_changes
-from node.web.console.views.grant_history import get_action, get_comment, recent_history
-
-HISTORY_MAX = 10
-"""Number of a grant's latest records that are searched for decisions."""
+from node.web.console.views.dataset_changes import (
+    DatasetChange,
+    list_dataset_changes,
+    list_versions_since,
+)
+from node.web.console.views.grant_history import get_action, get_comment, iter_history
 
 _DECISIONS = {
     "suspend": N_("Your grant was suspended"),
@@ -84,7 +85,9 @@ class _ChangeFinder:
     def __init__(self, view: LedgerView, now_ms: int) -> None:
         self._view, self._now_ms = view, now_ms
         self._find_cause = cache(partial(_find_cause, view, now_ms - RECENT_MS))
-        self._list_dataset_changes = cache(partial(list_dataset_changes, view))
+        self._list_versions = cache(self._read_versions)
+        self._get_dataset = cache(partial(get_dataset, view))
+        self._get_member = cache(partial(get_member, view))
 
     def iter_versions(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the changes to the declaration of a grant's dataset."""
@@ -92,29 +95,25 @@ class _ChangeFinder:
             return
         since_ms = max(self._now_ms - RECENT_MS, grant.requested.time_ms)
         provider = grant.request.provider
-        for change in self._list_dataset_changes(grant.request.dataset_name, since_ms):
+        versions = self._list_versions(provider, grant.request.dataset)
+        for change in list_dataset_changes(versions, since_ms):
             yield AccessChange(change.new.time_ms, _CHANGED, provider, dataset_change=change)
 
     def iter_direct(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the changes to a grant, its dataset and its two parties."""
-        view, request, emergency = self._view, grant.request, grant.emergency
+        request, emergency = grant.request, grant.emergency
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            for record in recent_history(view, grant, HISTORY_MAX):
-                action = get_action(record)
-                if action in _DECISIONS:
-                    time_ms = view.read_block_header(record.height).time_ms
-                    cause = _DECISIONS[action], record.header.department, get_comment(record)
-                    yield AccessChange(time_ms, *cause, is_restoring=action == "resume")
+            yield from self._iter_decisions(grant)
         if grant.status == "revoked":
             return
         if emergency is not None and request.valid_until_ms <= self._now_ms:
             yield AccessChange(request.valid_until_ms, _EXPIRED)
-        dataset = get_dataset(view, request.provider, request.dataset)
+        dataset = self._get_dataset(request.provider, request.dataset)
         if dataset is not None and dataset.status == "withdrawn":
             for change in self._find_cause(dataset.changed_height, request.dataset_name):
                 yield change._replace(sentence=_WITHDRAWN)
         for name, votes in ((request.provider, _PROVIDER_VOTES), (grant.consumer, _CONSUMER_VOTES)):
-            member = get_member(view, name)
+            member = self._get_member(name)
             if member is not None and member.changed_height >= grant.requested.height:
                 is_active = member.status == "active"
                 for change in self._find_cause(member.changed_height, name):
@@ -125,7 +124,7 @@ class _ChangeFinder:
         pending, seen = [] if grant.status == "revoked" else [grant], set[bytes]()
         while pending:
             request = pending.pop().request
-            dataset = get_dataset(self._view, request.provider, request.dataset)
+            dataset = self._get_dataset(request.provider, request.dataset)
             origin_ids = set(() if dataset is None else dataset.offer.derived_from) - seen
             seen |= origin_ids
             for origin in filter(None, (get_grant(self._view, each) for each in origin_ids)):
@@ -141,6 +140,19 @@ class _ChangeFinder:
                     if change.sentence not in _CONSUMER_VOTES.values():  # the next grant's provider
                         sentence = _ORIGIN_RESTORED if change.is_restoring else _ORIGIN_STOPPED
                         yield change._replace(sentence=sentence)
+
+    def _read_versions(self, provider: str, name: str) -> list[DatasetVersion]:
+        versions = reversed(self._view.dataset_versions(provider, name))
+        return list_versions_since(versions, self._now_ms - RECENT_MS)
+
+    def _iter_decisions(self, grant: Grant) -> Iterator[AccessChange]:
+        for record in iter_history(self._view, grant):
+            time_ms = self._view.read_block_header(record.height).time_ms
+            if time_ms < self._now_ms - RECENT_MS:
+                return
+            if (action := get_action(record)) in _DECISIONS:
+                cause = _DECISIONS[action], record.header.department, get_comment(record)
+                yield AccessChange(time_ms, *cause, is_restoring=action == "resume")
 
 
 def _find_cause(view: LedgerView, since_ms: int, height: int, target: str) -> list[AccessChange]:

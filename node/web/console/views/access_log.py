@@ -2,12 +2,13 @@
 
 from node.web.console.dashboard import get_breakdown, get_usage_stats
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.paging import select_page
 from node.web.console.periods import get_period_choice
 from node.web.console.usage_tables import build_usage_table
 from node.web.statistics.reader import Selection
 
 FAILING_MAX = 100
-"""Maximum number of failing grants on the page."""
+"""Failing grants per page."""
 
 
 def _show_access_log(ctx: PageContext) -> PageResponse:
@@ -26,7 +27,9 @@ def _show_access_log(ctx: PageContext) -> PageResponse:
         choice=choice,
         served=sum(row.totals.served for row in consumers),
         consumer_count=sum(1 for row in consumers if row.totals.served),
-        failing=failing[:FAILING_MAX],
+        failing=select_page(
+            ctx, "failing", failing, FAILING_MAX, owner_of=lambda each: each.grant.consumer
+        ),
         table=build_usage_table(
             ctx, "access-log", ctx._("Access by department"), selection, choice
         ),

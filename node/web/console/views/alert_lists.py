@@ -1,14 +1,10 @@
 """The emergencies and the exports of personal data that the alerts page lists."""
 
-from contextlib import suppress
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
-from contracts.consortium import get_active_departments
-from contracts.emergencies import get_unreviewed
 from contracts.grants import Grant, get_grant
 from contracts.state import emergencies_list
-from node.errors import StatsNotReady
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.cells import CellBuilder, grant_url, total_cell
 from node.web.console.dashboard import get_usage_stats
@@ -16,9 +12,6 @@ from node.web.console.page_context import PageContext
 from node.web.console.periods import PeriodChoice
 from node.web.console.tables import Cell, Table, Value, end_cell, time_cell
 from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
-
-READ_MAX = 1_000
-"""Maximum number of emergencies, and of grants with exports, that are loaded for one page."""
 
 
 class AlertFilter(NamedTuple):
@@ -58,15 +51,8 @@ class EmergencyRow(NamedTuple):
 def list_emergencies(
     ctx: PageContext, view: LedgerView, selected: AlertFilter, now_ms: int
 ) -> tuple[list[EmergencyRow], Table]:
-    """Return the selected emergencies, also as a table: in force, unjustified, then by date."""
-    grant_ids = set(view.list_items(emergencies_list()).latest(READ_MAX))
-    is_incomplete = len(grant_ids) == READ_MAX
-    for name in get_active_departments(view):  # a flood of declarations must not hide these
-        grant_ids.update(get_unreviewed(view, name).grants)
-    if is_incomplete:  # nor the verdicts
-        with suppress(StatsNotReady):
-            confirmed = get_usage_stats(ctx).confirmed_emergencies(limit=READ_MAX)
-            grant_ids.update(map(bytes.fromhex, confirmed))
+    """Return the selected emergencies, also as a table: in force, unjustified, the others."""
+    grant_ids = view.list_items(emergencies_list())
     rows: list[EmergencyRow] = []
     cells = CellBuilder(ctx, view)
     for grant in filter(None, (get_grant(view, grant_id) for grant_id in grant_ids)):
@@ -86,12 +72,14 @@ def list_emergencies(
             status = get_grant_status(view, grant, now_ms)
             rows.append(EmergencyRow(grant, title, fields, url, status, end_ms, verdict))
     rows.sort(key=lambda row: (-row.grant.requested.time_ms, row.grant.grant_id))
+    # Anybody can declare an emergency, so those that no provider has confirmed come last.
+    rows.sort(key=lambda row: row.grant.emergency is None or row.grant.emergency.confirmed is None)
     rows.sort(key=lambda row: (row.status != "active", row.verdict != "unjustified"))
     _ = ctx.translator
     headings = [_("Consumer"), _("Dataset"), _("Provider"), _("Situation"), _("Status")]
     headings += [_("Declared on"), _("End"), _("Requests served"), _("Verdict"), _("Findings")]
     values = [_build_emergency_cells(ctx, cells, row) for row in rows]
-    table = Table("emergencies", _("Emergencies"), headings, values, is_incomplete=is_incomplete)
+    table = Table("emergencies", _("Emergencies"), headings, values)
     return rows, table
 
 
@@ -117,7 +105,7 @@ def _build_emergency_cells(
 def list_exports(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> Table:
     """Return the selected exports of personal data per grant. Raises StatsNotReady."""
     period = selected.period
-    exports = get_usage_stats(ctx).exports(period.since_ms, period.until_ms, limit=READ_MAX)
+    exports = get_usage_stats(ctx).exports(period.since_ms, period.until_ms)
     rows: list[list[Cell | Value]] = []
     _, cells = ctx.translator, CellBuilder(ctx, view)
     for export in exports:
@@ -144,4 +132,4 @@ def list_exports(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> T
     headings = [_("Consumer"), _("Dataset"), _("Provider"), _("Purpose")]
     headings += [_("Latest export"), _("Exports"), _("Rows, at most")]
     caption = _("Exports of personal data")
-    return Table("exports", caption, headings, rows, is_incomplete=len(exports) == READ_MAX)
+    return Table("exports", caption, headings, rows)

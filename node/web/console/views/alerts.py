@@ -15,7 +15,6 @@ from common.statistics.anomalies import (
 )
 from contracts.calendars import DAY_MS, MINUTE_MS, WorkingDays, get_working_days
 from contracts.consortium import get_active_departments, get_member
-from ledger.quotas import select_fairly
 from node.errors import LocalizedText, StatsNotReady
 from node.replication.storage.ledger_view import LedgerView
 from node.roles import READER_ROLES
@@ -25,6 +24,7 @@ from node.web.console.page_context import (
     PageResponse,
     WebPage,
 )
+from node.web.console.paging import ListPage, select_page
 from node.web.console.periods import get_period_choice
 from node.web.console.views.alert_lists import AlertFilter, list_emergencies, list_exports
 from node.web.console.views.exchange_list import NO_GRANT
@@ -35,7 +35,10 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 
 GROUPS_MAX, OTHERS_MAX = 20, 10
-"""Maximum number of departments with alerts on the page, and of secondary alerts for each."""
+"""Number of departments with alerts on one page, and of secondary alerts for each."""
+
+EMERGENCIES_MAX = 100
+"""Emergencies per page."""
 
 KINDS = {
     "emergencies": N_("Emergencies"),
@@ -54,15 +57,10 @@ class AlertRow(NamedTuple):
 
 
 class AlertGroupRow(NamedTuple):
-    """The alerts about one department. See `AlertGroup` for `main`, `others`, `days`.
-
-    Attributes:
-        hidden: Number of further alerts that are not shown.
-    """
+    """The alerts about one department. See `AlertGroup` for `main`, `others`, `days`."""
 
     main: list[AlertRow]
-    others: list[AlertRow]
-    hidden: int
+    others: ListPage[AlertRow]
     days: int
 
 
@@ -78,8 +76,10 @@ def _render_alerts(ctx: PageContext) -> PageResponse:
         if kind not in ("", *KINDS) or (department and not is_member):
             raise Problem("invalid-request", LocalizedText("a filter has an unknown value"))
         if "emergencies" in shown or "verdicts" in shown:
-            lists["emergencies"], lists["emergency_table"] = list_emergencies(
-                ctx, view, selected, now_ms
+            rows, lists["emergency_table"] = list_emergencies(ctx, view, selected, now_ms)
+            lists["emergencies"] = rows
+            lists["emergency_page"] = select_page(
+                ctx, "emergencies", rows, EMERGENCIES_MAX, owner_of=lambda row: row.grant.consumer
             )
         lacks_statistics = bool({"exports", "anomalies"} & {*shown}) and is_lagging(ctx)
         try:
@@ -113,12 +113,12 @@ def _list_anomalies(ctx: PageContext, view: LedgerView, selected: AlertFilter) -
         and selected.overlaps(alert.since_ms, max(alert.since_ms, alert.last_ms) + HOUR_MS)
     )
     groups = group_alerts(alerts, working_days)
-    rows = [_build_group_row(ctx, view, item) for item in _select_groups(groups)]
-    return {"groups": rows, "group_count": len(groups)}
+    page = _select_groups(ctx, groups)
+    return {"groups": page.map(lambda group: _build_group_row(ctx, view, group))}
 
 
-def _select_groups(groups: list[AlertGroup]) -> list[AlertGroup]:
-    """Select the alert groups to show, dividing the limit fairly among providers.
+def _select_groups(ctx: PageContext, groups: list[AlertGroup]) -> ListPage[AlertGroup]:
+    """Select the alert groups to show, dividing each page fairly among providers.
 
     A provider writes the records that trigger alerts about its data, and must not be able to crowd
     out other alerts. Each group is charged to whichever of its providers appears in the fewest
@@ -129,15 +129,20 @@ def _select_groups(groups: list[AlertGroup]) -> list[AlertGroup]:
     ]
     counts = Counter(name for names in providers for name in names)
     owners = (min(names, key=lambda name: (counts[name], name)) for names in providers)
-    return select_fairly(groups, GROUPS_MAX, owner_of=lambda _: next(owners))
+    return select_page(ctx, "anomalies", groups, GROUPS_MAX, owner_of=lambda _: next(owners))
 
 
 def _build_group_row(ctx: PageContext, view: LedgerView, group: AlertGroup) -> AlertGroupRow:
-    others = select_fairly(group.others, OTHERS_MAX, owner_of=lambda alert: alert.grant.provider)
+    others = select_page(
+        ctx,
+        f"alerts-{group.main[0].responsible}",
+        group.others,
+        OTHERS_MAX,
+        owner_of=lambda alert: alert.grant.provider,
+    )
     return AlertGroupRow(
         [_build_alert_row(ctx, view, alert) for alert in group.main],
-        [_build_alert_row(ctx, view, alert) for alert in others],
-        len(group.others) - len(others),
+        others.map(lambda alert: _build_alert_row(ctx, view, alert)),
         group.days,
     )
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from anyio.to_thread import run_sync
@@ -20,6 +19,7 @@ from node.web.console.cells import CellBuilder
 from node.web.console.confirmation import require_confirmation
 from node.web.console.i18n import Translator
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.paging import select_page
 from node.web.console.tables import Cell, Table
 from node.web.handlers.consortium import cast_ballot, get_consortium, proposal_view
 from node.web.handlers.id_resolution import resolve_id
@@ -30,7 +30,7 @@ from node.web.handlers.schemas.consortium import MemberView, ProposalView, VoteB
 from node.web.handlers.submit import WriteOptions
 
 CLOSED_MAX = 10
-"""Maximum number of closed proposals shown, newest first."""
+"""Closed proposals per page, newest first."""
 
 ACTIONS = {
     "admit-department": N_("Admit %(what)s"),
@@ -162,10 +162,9 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
             for member in overview.departments
             for entry in get_open_proposals(view, member.department, time_ms=now_ms)
         ]
-        closed = [
-            proposal_view(view, entry, time_ms=now_ms)
-            for entry in islice(_closed_proposals(view, now_ms), CLOSED_MAX)
-        ]
+        closed = select_page(ctx, "closed", list(_closed_proposals(view, now_ms)), CLOSED_MAX).map(
+            lambda entry: proposal_view(view, entry, time_ms=now_ms)
+        )
         members = _build_members_table(ctx, CellBuilder(ctx, view), overview.departments)
     undecided.sort(key=lambda entry: -entry.opened_height)
 

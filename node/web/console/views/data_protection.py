@@ -5,16 +5,19 @@ from contracts.grants import Grant
 from contracts.retention import get_holds
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.cells import CellBuilder
-from node.web.console.grant_cache import READ_MAX
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.paging import select_page
 from node.web.console.tables import Cell, Table, last_day_cell
 from node.web.console.views.grants import purpose_cell
 from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.processing_activities import get_processing_record
-from node.web.handlers.processing_record import build_processing_record
+from node.web.handlers.processing_record import build_processing_record, select_activities
 
 ROLES = ("steward", "dpo")
+
+PAGE_SIZE = 100
+"""Processing activities per page."""
 
 
 def _list_grants(ctx: PageContext, view: LedgerView) -> list[Grant]:
@@ -35,11 +38,10 @@ def _show_processing(ctx: PageContext) -> PageResponse:
         return ctx.attach(file)
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
-        grants = _list_grants(ctx, view)
-        record = build_processing_record(
-            view, department.name, grants, ctx.translator, now_ms=now_ms
-        )
-    return ctx.render("processing.html", record=record)
+        grants = select_activities(view, _list_grants(ctx, view), now_ms=now_ms)
+        page = select_page(ctx, "activities", grants, PAGE_SIZE)
+        record = build_processing_record(view, department.name, page, ctx.translator, now_ms=now_ms)
+    return ctx.render("processing.html", record=record, activities=page)
 
 
 def _show_retention(ctx: PageContext) -> PageResponse:
@@ -73,13 +75,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
         ]
     headings = [_("Data"), _("Provider"), _("Recipient"), _("Purpose")]
     headings += [_("Retention (days)"), _("Expired until"), _("Legal hold")]
-    table = Table(
-        "retention",
-        _("Retention"),
-        headings,
-        rows,
-        is_incomplete=READ_MAX in (len(open_grants), len(held)),
-    )
+    table = Table("retention", _("Retention"), headings, rows)
     return ctx.render("retention.html", table=table, held_count=len(held))
 
 

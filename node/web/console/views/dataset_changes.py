@@ -1,5 +1,6 @@
 """Finds a dataset's recent changes, and describes what each means for a grant."""
 
+from collections.abc import Iterable
 from functools import partial
 from itertools import pairwise
 from typing import Any, NamedTuple
@@ -16,9 +17,6 @@ from node.web.handlers.serializers import to_jsonable
 CHANGES_MAX = 5
 """Number of changes that are reported per grant. The oldest of them includes all before it."""
 
-VERSIONS_MAX = 1_000
-"""Number of a dataset's latest versions that are searched."""
-
 ROWS_MAX = 20
 """Number of differences that are shown per change. The others are counted."""
 
@@ -33,13 +31,23 @@ class DatasetChange(NamedTuple):
     new: DatasetVersion
 
 
-def list_dataset_changes(view: LedgerView, dataset: str, since_ms: int) -> list[DatasetChange]:
-    """Return the changes to "publisher/name" since a Unix time, newest first. Blocks."""
+def list_versions_since(
+    newest_first: Iterable[DatasetVersion], since_ms: int
+) -> list[DatasetVersion]:
+    """Return a dataset's versions since a Unix time, followed by the one before them."""
     versions = []
-    for version in view.dataset_versions(*dataset.split("/")).latest(VERSIONS_MAX):
+    for version in newest_first:
         versions.append(version)
         if version.time_ms < since_ms:
             break
+    return versions
+
+
+def list_dataset_changes(
+    newest_first: Iterable[DatasetVersion], since_ms: int
+) -> list[DatasetChange]:
+    """Return the changes between a dataset's versions since a Unix time, newest first."""
+    versions = list_versions_since(newest_first, since_ms)
     del versions[CHANGES_MAX:-1]
     return [
         DatasetChange(old, new)

@@ -13,7 +13,6 @@ from node.errors import LocalizedText
 from node.roles import READER_ROLES
 from node.web.console.cells import CellBuilder
 from node.web.console.dashboard import Period, get_breakdown, get_figures, get_series, get_status
-from node.web.console.grant_cache import READ_MAX
 from node.web.console.outages import assess_node_outage
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.periods import PeriodChoice, choose_default_period, get_period_choice
@@ -43,14 +42,13 @@ def _show_department(ctx: PageContext) -> PageResponse:
         outage = assess_node_outage(
             view, name, node.tip().voters, byzantine_voters=node.genesis.genesis.byzantine_voters
         )
-        involved = list(ctx.open_grants.involving(view, name, *outage.departments, now_ms=now_ms))
+        involved = ctx.open_grants.involving(view, name, *outage.departments, now_ms=now_ms)
         grants = _select_usable(view, involved, now_ms)
         on_sources = [grant for grant in grants if grant.request.provider == name]
         # Exchanges that a publisher's own system delivers and reports do not pass through nodes.
         on_nodes = [
             grant for grant in grants if get_grant_dataset(view, grant).offer.delivery == "nodes"
         ]
-    is_incomplete = len(involved) == READ_MAX
     consumer, provider = Selection(consumer=name), Selection(provider=name)
     tables = [
         build_usage_table(ctx, "used", _("Data that it used"), consumer, choice),
@@ -60,11 +58,7 @@ def _show_department(ctx: PageContext) -> PageResponse:
         ("source-outage", _("If its data sources fail"), on_sources),
         ("node-outage", _("If its node fails"), on_nodes),
     ):
-        tables.append(
-            build_dependents_table(
-                ctx, table_name, caption, affected, choice, is_incomplete=is_incomplete
-            )
-        )
+        tables.append(build_dependents_table(ctx, table_name, caption, affected, choice))
     return ctx.render(
         "overview_department.html",
         name=name,
@@ -82,7 +76,7 @@ def _show_application(ctx: PageContext) -> PageResponse:
     selection = Selection(consumer=consumer, application=name)
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
-        involved = list(ctx.open_grants.involving(view, consumer, now_ms=now_ms))
+        involved = ctx.open_grants.involving(view, consumer, now_ms=now_ms)
         named = [
             grant
             for grant in involved
@@ -96,14 +90,7 @@ def _show_application(ctx: PageContext) -> PageResponse:
             "no current or recently used grant names the application %(name)s", name=name
         )
         raise Problem("not-found", text)
-    dependencies = build_dependents_table(
-        ctx,
-        "grants",
-        _("What it depends on"),
-        grants,
-        choice,
-        is_incomplete=len(involved) == READ_MAX,
-    )
+    dependencies = build_dependents_table(ctx, "grants", _("What it depends on"), grants, choice)
     return ctx.render(
         "overview_application.html",
         owner=consumer,
@@ -124,7 +111,7 @@ def _show_dataset(ctx: PageContext) -> PageResponse:
         if dataset is None:
             text = LocalizedText("dataset %(name)s does not exist", name=dataset_id)
             raise Problem("not-found", text)
-        approved = list(ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms))
+        approved = ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms)
         grants = _select_usable(view, approved, now_ms)
         used_fields = {
             field
@@ -139,14 +126,7 @@ def _show_dataset(ctx: PageContext) -> PageResponse:
         ]
         unused_fields = CellBuilder(ctx, view).fields(dataset_id, unused if used_fields else ())
     used = build_usage_table(ctx, "used", _("Who used it"), selection, choice)
-    dependents = build_dependents_table(
-        ctx,
-        "dependents",
-        _("Who depends on it"),
-        grants,
-        choice,
-        is_incomplete=len(approved) == READ_MAX,
-    )
+    dependents = build_dependents_table(ctx, "dependents", _("Who depends on it"), grants, choice)
     return ctx.render(
         "overview_dataset.html",
         dataset=dataset,

@@ -30,7 +30,7 @@ from node.web.handlers.id_resolution import check_departments, resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.scope import check_unscoped, get_visible_grant
-from node.web.statistics.reader import ROWS_MAX, Selection
+from node.web.statistics.reader import Selection
 
 PAGE_SIZE, LATEST_MAX = 25, 5
 """Maximum number of exchanges on this page, and on a grant's page."""
@@ -175,13 +175,7 @@ def _list_grants(
     return {
         "grant": None,
         "outcomes": {name: OUTCOME_LABELS[name] for name in ("", *OUTCOMES)},
-        "table": Table(
-            "grants",
-            _("Grants"),
-            columns,
-            rows,
-            is_incomplete=len(groups) >= ROWS_MAX,
-        ),
+        "table": Table("grants", _("Grants"), columns, rows),
     }
 
 

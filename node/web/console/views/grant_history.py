@@ -1,6 +1,6 @@
 """Reads a grant's history and its dataset's title for display."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
@@ -19,16 +19,13 @@ from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.cells import CellBuilder
 from node.web.console.i18n import Translator
 from node.web.console.page_context import PageContext
+from node.web.console.paging import ListPage, select_page
 from node.web.console.seals import SealedDescriber, Source, cite_record
 from node.web.console.tables import Table, is_download, time_cell
 from node.web.handlers.record_descriptions import RecordDescriber
 from node.web.handlers.schemas.sharing import RecordView
 
-DOWNLOADED_MAX = 1_000
-"""Maximum number of history entries in a download."""
-
-SEARCHED_MAX = 100
-"""Number of a grant's latest records that are searched for a message."""
+_UPKEEP_KINDS = ("subjects.", "retention.")
 
 
 class HistoryEntry(NamedTuple):
@@ -41,32 +38,52 @@ class HistoryEntry(NamedTuple):
     source: Source
 
 
+def select_history(
+    ctx: PageContext, view: LedgerView, grant_id: bytes, size: int
+) -> ListPage[StoredRecord]:
+    """Return a page of the records that changed a grant, newest first."""
+    name = grant_events_list(grant_id)
+    page = select_page(ctx, "history", list(reversed(view.list_items(name))), size)
+    return page.map(view.listed_records(name).parse)
+
+
 def describe_history(
-    ctx: PageContext, view: LedgerView, grant: Grant, count: int
-) -> list[HistoryEntry]:
-    """Describe up to `count` of the latest actions on a grant, newest first."""
+    ctx: PageContext, view: LedgerView, grant: Grant, size: int
+) -> ListPage[HistoryEntry]:
+    """Describe a page of the actions on a grant, newest first."""
+    page = select_history(ctx, view, grant.grant_id, size)
+    return page.map(_create_describer(ctx, view, grant))
+
+
+def describe_last_action(ctx: PageContext, view: LedgerView, grant: Grant) -> HistoryEntry:
+    """Describe the latest action on a grant, apart from those on its tag keys and retention."""
+    records = iter_history(view, grant)
+    record = next(each for each in records if not each.header.kind.startswith(_UPKEEP_KINDS))
+    return _create_describer(ctx, view, grant)(record)
+
+
+def _create_describer(
+    ctx: PageContext, view: LedgerView, grant: Grant
+) -> Callable[[StoredRecord], HistoryEntry]:
     describer = RecordDescriber(view, ctx.token, ctx.department.name, ctx.translator)
     sealed = SealedDescriber(view, ctx.token, ctx.department.name, ctx.translator)
-    return [
-        HistoryEntry(
-            describer.serialize(record),
-            get_comment(record),
-            extract_terms(record.body),
-            sealed.mark_summary(record),
-            cite_record(record, about=grant.grant_id),
-        )
-        for record in recent_history(view, grant, count)
-    ]
+    return lambda record: HistoryEntry(
+        describer.serialize(record),
+        get_comment(record),
+        extract_terms(record.body),
+        sealed.mark_summary(record),
+        cite_record(record, about=grant.grant_id),
+    )
 
 
-def recent_history(view: LedgerView, grant: Grant, count: int) -> Iterator[StoredRecord]:
-    """Yield up to `count` of the latest records that changed a grant, newest first."""
-    return view.listed_records(grant_events_list(grant.grant_id)).latest(count)
+def iter_history(view: LedgerView, grant: Grant) -> Iterator[StoredRecord]:
+    """Yield the records that changed a grant, newest first."""
+    return reversed(view.listed_records(grant_events_list(grant.grant_id)))
 
 
 def find_last_message(view: LedgerView, grant: Grant) -> StoredRecord | None:
     """Return the latest question or answer about a grant's pending version, or None."""
-    for record in recent_history(view, grant, SEARCHED_MAX):
+    for record in iter_history(view, grant):
         if grant.pending is None or record.header.kind == "grant.amend":
             break
         if record.header.kind in ("grant.ask", "grant.answer"):
@@ -87,7 +104,7 @@ def get_comment(record: StoredRecord) -> str:
 def build_history_table(ctx: PageContext, view: LedgerView, grant: Grant) -> Table:
     """Return a grant's history for download, newest first. It is read only for a download."""
     _, cells = ctx.translator, CellBuilder(ctx, view)
-    records = list(recent_history(view, grant, DOWNLOADED_MAX)) if is_download(ctx) else []
+    records = iter_history(view, grant) if is_download(ctx) else ()
     return Table(
         "history",
         _("History"),
@@ -102,7 +119,6 @@ def build_history_table(ctx: PageContext, view: LedgerView, grant: Grant) -> Tab
             )
             for record in records
         ],
-        is_incomplete=is_download(ctx) and len(records) < grant.events.count,
     )
 
 

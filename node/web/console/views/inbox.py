@@ -10,10 +10,10 @@ from contracts.consortium import find_available_rules, get_active_departments, g
 from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from contracts.membership import UpgradeRules
-from ledger.quotas import select_fairly
 from node.alarms import ALARMS
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.paging import ListPage, select_page
 from node.web.console.views.access_changes import AccessChange, list_access_changes
 from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import find_last_message
@@ -26,7 +26,7 @@ from node.web.console.views.renewals import (
 from node.web.handlers.ledger_reads import open_snapshot
 
 SHOWN_MAX = 50
-"""Maximum number of rows in each list."""
+"""Number of rows on one page of each list."""
 
 
 class InboxItem(NamedTuple):
@@ -94,34 +94,30 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
         outgoing.sort(key=_by_deadline)
         expiring.sort(key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
         deadlines = [awaited.due_ms for _, awaited in incoming if awaited.due_ms]
-        changes, change_count = _list_changes(ctx, view, now_ms)
+        incoming_page = select_page(
+            ctx,
+            "incoming",
+            incoming,
+            SHOWN_MAX,
+            # A consumer's many requests must not crowd out another's, nor its own emergency.
+            owner_of=lambda item: (item[0].consumer, item[1].action),
+        )
+        outgoing_page = select_page(ctx, "outgoing", outgoing, SHOWN_MAX)
         return ctx.render(
             "inbox.html",
             has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
-            incoming=[
-                _build_item(view, *item)
-                for item in select_fairly(
-                    incoming, SHOWN_MAX, owner_of=lambda item: item[0].consumer
-                )
-            ],
-            outgoing=[_build_item(view, *item) for item in outgoing[:SHOWN_MAX]],
-            expired=expired[::-1][:SHOWN_MAX],
-            expiring=expiring[:SHOWN_MAX],
+            incoming=incoming_page.map(lambda item: _build_item(view, *item)),
+            outgoing=outgoing_page.map(lambda item: _build_item(view, *item)),
+            expired=select_page(ctx, "expired", expired[::-1], SHOWN_MAX),
+            expiring=select_page(ctx, "expiring", expiring, SHOWN_MAX),
             renewal_commands=commands,
             warnings=[check for check in checks if check.state != "ok"],
             alarms=ALARMS,
-            changes=changes,
+            changes=_list_changes(ctx, view, now_ms),
             describe_dataset_change=partial(
                 describe_dataset_change, ctx.department.node.view(), ctx.translator
             ),
             statuses=STATUSES,
-            counts={
-                "changes": change_count,
-                "incoming": len(incoming),
-                "outgoing": len(outgoing),
-                "expired": len(expired),
-                "expiring": len(expiring),
-            },
             now_ms=now_ms,
         )
 
@@ -133,8 +129,8 @@ def _is_expiring(view: LedgerView, grant: Grant, now_ms: int) -> bool:
 
 def _list_changes(
     ctx: PageContext, view: LedgerView, now_ms: int
-) -> tuple[list[tuple[Grant, str, AccessChange]], int]:
-    """Return the changes of access to show, each with its grant's status, and the number of all."""
+) -> ListPage[tuple[Grant, str, AccessChange]]:
+    """Return the changes of access to show, each with its grant's status."""
     changes = [
         (grant, change)
         for grant, change in list_access_changes(
@@ -142,14 +138,15 @@ def _list_changes(
         )
         if ctx.token.covers(grant.request.dataset_name)
     ]
-    shown = select_fairly(
+    page = select_page(
+        ctx,
+        "changes",
         changes,
         SHOWN_MAX,
         # Many changes to a provider's datasets must not crowd out its revocation.
         owner_of=lambda item: f"{item[1].department} {item[1].sentence}",
     )
-    rows = [(grant, get_grant_status(view, grant, now_ms), change) for grant, change in shown]
-    return rows, len(changes)
+    return page.map(lambda item: (item[0], get_grant_status(view, item[0], now_ms), item[1]))
 
 
 def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:

@@ -15,14 +15,14 @@ from common.terms.rows import Row
 from contracts.exchanges import Item
 from contracts.governance import Propose
 from contracts.grants import Grant, GrantRequest, get_grant, intersect_approval
-from contracts.state import grant_events_list
 from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage
+from node.web.console.paging import select_page
 from node.web.console.seals import SealedDescriber, Source, cite_record
 from node.web.console.views.consortium import DepartmentTitles
-from node.web.console.views.grant_history import extract_terms, get_comment
+from node.web.console.views.grant_history import extract_terms, get_comment, select_history
 from node.web.console.views.signed_terms import find_requests, list_signed_terms
 from node.web.handlers.consortium import action_to_json, get_consortium
 from node.web.handlers.grant_descriptions import list_grant_terms
@@ -170,7 +170,7 @@ def _show_record(ctx: PageContext) -> PageResponse:
         exchanges = _list_exchanges(view, record, grants)
         exchanges.sort(key=lambda row: row.item.exchange_id.hex() != searched_id)
         # The list is empty unless this record created a grant.
-        history = view.listed_records(grant_events_list(record.record_id)).latest(RECORDS_MAX)
+        history = select_history(ctx, view, record.record_id, RECORDS_MAX)
         requests = find_requests(view, record) if record.header.kind in TERMS_HEADINGS else []
         terms, signed_terms = _list_terms(ctx, view, record, requests)
         sealed = SealedDescriber(view, token, department.name, ctx.translator)
@@ -186,10 +186,9 @@ def _show_record(ctx: PageContext) -> PageResponse:
             has_terms=bool(terms) or record.header.kind in TERMS_HEADINGS,
             terms_heading=TERMS_HEADINGS.get(record.header.kind, N_("Details")),
             grants=list(filter(None, grants.values())),
-            exchanges=exchanges[:ITEMS_MAX],
-            hidden_count=len(exchanges[ITEMS_MAX:]),
+            exchanges=select_page(ctx, "exchanges", exchanges, ITEMS_MAX),
             searched_id=searched_id,
-            history=list(map(describer.serialize, history)),
+            history=history.map(describer.serialize),
         )
 
 

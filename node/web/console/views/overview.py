@@ -14,7 +14,7 @@ from node.web.console.periods import choose_default_period, get_period_choice
 from node.web.console.tables import Cell, Table, select_table
 from node.web.console.widgets import Widgets
 from node.web.handlers.ledger_reads import open_snapshot
-from node.web.statistics.reader import ROWS_MAX, Selection
+from node.web.statistics.reader import Selection
 
 RELOAD_S = 15
 """How often the page reloads if a user without JavaScript asks for that."""
@@ -159,7 +159,7 @@ def _tabulate(
             ]
             rows.append(describe(*group.key) + figures)
     columns = [*headings, _("Requests served"), _("Previous period"), _("Reported failures")]
-    table = Table(name, caption, columns, rows, is_incomplete=len(groups) >= ROWS_MAX)
+    table = Table(name, caption, columns, rows)
     return table.without_empty_column(_("Previous period"))
 
 

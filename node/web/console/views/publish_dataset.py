@@ -26,7 +26,6 @@ from contracts.catalogue import (
     get_dataset,
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
-from contracts.grants import Grant
 from contracts.resident_number import get_resident_number
 from contracts.retention import retention_min_ms
 from node.gateway.sources.service import ServiceSource
@@ -118,7 +117,7 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
         _unsent_text(submitted_form, context) if problem is not None and not ctx.form else ""
     )
     if problem is not None and problem.code == "field-in-use":
-        context["blocking_grants"] = await asyncio.to_thread(_list_blocking_grants, ctx, name)
+        context |= await asyncio.to_thread(_describe_blocking_grants, ctx, name)
     context["waiver"] = problem.waiver if isinstance(problem, SourceCheckFailed) else ""
     status = 200 if problem is None else 422
     return ctx.render(
@@ -126,12 +125,18 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
     )
 
 
-def _list_blocking_grants(ctx: PageContext, name: str) -> list[tuple[Grant, list[str]]]:
-    """Return the grants that use deselected fields, each with those fields. Blocks."""
+def _describe_blocking_grants(ctx: PageContext, name: str) -> dict[str, Any]:
+    """Return the template variables for the grants that use deselected fields. Blocks."""
     kept = [str(item) for item in ctx.form.getlist("field")]
     with open_snapshot(ctx.department) as view:
         grants = list_blocking_grants(view, ctx.department.name, name, kept)
-    return [(each, [field for field in each.fields_in_use if field not in kept]) for each in grants]
+        dataset = get_dataset(view, ctx.department.name, name)
+    rows = [(each, [field for field in each.fields_in_use if field not in kept]) for each in grants]
+    uses = sum(count for field, count in (dataset.in_use if dataset else ()) if field not in kept)
+    return {
+        "blocking_grants": rows,
+        "has_more_blocking_grants": sum(len(fields) for _, fields in rows) < uses,
+    }
 
 
 async def _load_draft(ctx: PageContext, name: str) -> DatasetDraft:

@@ -23,7 +23,7 @@ WORKS_UNDER_SUB_PATH = re.compile(
 
 QUERY_ONLY = dict.fromkeys(
     ("grants.html", "ledger_macros.html"), ("{{ first_url }}", "{{ next_url }}")
-)
+) | {"table_macros.html": ("{{ page.previous_url }}", "{{ page.next_url }}")}
 
 
 def test_urls_in_templates_begin_with_the_root_path() -> None:

@@ -224,7 +224,7 @@ def test_denial_under_another_providers_grant_is_ignored(ledger: UsageLedger) ->
     assert reader.totals(ALL, (), *ALL_TIME) == {}
 
 
-def test_invented_applications_do_not_crowd_out_other_providers(
+def test_invented_applications_are_summed_in_one_group(
     ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ledger.exchange(next(iter(ledger.grants)), number=1)
@@ -239,9 +239,13 @@ def test_invented_applications_do_not_crowd_out_other_providers(
     )
     line = exchanges.ReceiptLine(grant_id, *GRANT_TERMS, len(items), 0, 0, items_root(items))
     ledger.put("tourism", "exchange.receipts", exchanges.Receipts((line,)), items)
-    monkeypatch.setattr("node.web.statistics.reader.ROWS_MAX", 2)
+    monkeypatch.setattr("node.web.statistics.reader.APPLICATIONS_MAX", 1)
     groups = ledger.count().totals(ALL, (), *ALL_TIME, by=("provider", "application"))
-    assert set(groups) == {("health", "housing/"), ("tourism", "housing/a")}
+    assert {key: totals.served for key, totals in groups.items()} == {
+        ("health", "housing/"): 1,
+        ("tourism", "housing/a"): 2,
+        ("tourism", "housing/"): 4,
+    }
 
 
 def test_day_is_compared_with_same_hours_of_past_weeks(ledger: UsageLedger) -> None:
@@ -261,20 +265,7 @@ def test_day_is_compared_with_same_hours_of_past_weeks(ledger: UsageLedger) -> N
     assert watched.first_ms is not None and watched.first_ms - first_ms < 60_000
 
 
-def test_truncated_summary_keeps_grants_with_most_exchanges(
-    ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for number, grant_id in enumerate(ledger.grants, start=1):
-        ledger.exchange(grant_id, number=number)
-    ledger.deny(bytes(32))
-    monkeypatch.setattr("node.web.statistics.reader.ROWS_MAX", 2)
-    reader = ledger.count()
-    assert [each.counts.exchanges for each in reader.summary(*ALL_TIME)] == [3, 2]
-
-
-def test_alert_candidates_are_filtered_and_capped(
-    ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_alert_candidates_are_filtered(ledger: UsageLedger) -> None:
     for grant_id in ledger.grants:
         ledger.exchange(grant_id, number=1, people=1)
     day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
@@ -283,8 +274,6 @@ def test_alert_candidates_are_filtered_and_capped(
     assert len(every) == len(ledger.grants)
     closed = list(every[0].hours)
     assert reader.alert_candidates(day, off_hours=closed, own_department="housing") == every
-    monkeypatch.setattr("node.web.statistics.alert_candidates.ALERT_CANDIDATES_MAX", 2)
-    assert len(reader.alert_candidates(day, off_hours=closed, own_department="housing")) == 2
 
 
 def test_throttled_cache_recomputes_only_after_cooldown(
@@ -311,7 +300,7 @@ def test_old_exports_are_merged_by_day_and_keep_their_totals(ledger: UsageLedger
     with closing(sqlite3.connect(ledger.path)) as db:
         stored = db.execute("SELECT exports FROM exports ORDER BY time_ms").fetchall()
     assert stored == [(6,), (6,), (2,), (2,), (2,)]
-    assert reader.exports(*ALL_TIME, limit=10) == [(rows[-1][0], grant_id.hex(), 18, 90)]
+    assert reader.exports(*ALL_TIME) == [(rows[-1][0], grant_id.hex(), 18, 90)]
 
 
 def test_counting_resumes_where_it_stopped(ledger: UsageLedger) -> None:

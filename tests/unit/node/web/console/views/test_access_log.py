@@ -16,8 +16,8 @@ def test_failing_grants_are_limited_to_the_tokens_datasets(monkeypatch: pytest.M
         GrantUsage(GrantNames("00", "housing", "health", dataset), (), Usage(failed=1), {})
         for dataset in ("health/beds", "health/patients")
     ]
-    ctx = Mock()
+    ctx = Mock(query={})
     ctx.token.covers = lambda dataset: dataset == "health/beds"
     ctx.department.usage_stats.summary.return_value = usages
     access_log.PAGES[0].handler(ctx)
-    assert ctx.render.call_args.kwargs["failing"] == usages[:1]
+    assert list(ctx.render.call_args.kwargs["failing"]) == usages[:1]

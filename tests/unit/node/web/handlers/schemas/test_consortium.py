@@ -248,6 +248,7 @@ def test_page_lists_newest_decisions(tmp_path: Path, monkeypatch: pytest.MonkeyP
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
     page = render_page(tmp_path, *days)
     assert re.findall(r"change to (\d)", page) == ["4", "3"]
+    assert "Showing 1–2 of 3" in page and "closed-page=2" in page
 
 
 @pytest.mark.parametrize(
