@@ -1,17 +1,13 @@
 """The query parameters and headers that several routes share."""
 
-import asyncio
 from typing import Annotated, Literal
 
 from fastapi import Depends, Header, Query, Request
 
+from node.web.handlers.ledger_reads import require_read_barrier
 from node.web.handlers.ledger_search import check_kind
-from node.web.handlers.problems import Problem
 from node.web.handlers.submit import WriteOptions
 from node.web.http.authorization import AnyRole, get_department
-
-BARRIER_RETRY_S = 0.1
-"""Delay before a read barrier is repeated. It fails at once while there is no leader."""
 
 CursorQuery = Annotated[
     str | None, Query(max_length=600, description="`next` from the previous page")
@@ -88,15 +84,8 @@ async def consistent_read(
     Raises:
         Problem: No leader confirmed the read in time, or this node is cut off or stopping.
     """
-    if not consistent:
-        return
-    node, clock = get_department(request).node, asyncio.get_running_loop().time
-    deadline_s = clock() + node.config.http.wait_timeout_ms / 1000
-    while await node.read_barrier(timeout_s=deadline_s - clock()) is None:
-        expects_leader = node.cut_off_reason is None and not node.events.stopping
-        if not expects_leader or clock() + BARRIER_RETRY_S >= deadline_s:
-            raise Problem("no-leader", "no leader confirmed the read", retry_after_ms=1_000)
-        await asyncio.sleep(BARRIER_RETRY_S)
+    if consistent:
+        await require_read_barrier(get_department(request))
 
 
 Consistent = Depends(consistent_read)
