@@ -16,6 +16,7 @@ from cli.output import (
 )
 from cli.terms import summarize_rows
 from common.i18n import Language
+from common.terms.grant_changes import CHANGE_LABELS
 from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.calendars import DAY_MS
@@ -23,7 +24,7 @@ from contracts.consortium import RULES_SUPPORTED
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
 from contracts.text_formatting import format_count
 from ledger.errors import NewerFormatVersion
-from ledger.timestamps import format_end, format_time
+from ledger.timestamps import format_date, format_end, format_time, get_last_valid_ms
 
 HOUR_MS = 3_600_000
 
@@ -154,6 +155,7 @@ def _summarize_grant(details: dict[str, Any], zone: tzinfo) -> dict[str, str | l
         f"{', '.join(usage)}, as the provider states; "
         f"{details['acknowledged']} acknowledged by the consumer"
     )
+    last_used_ms = details.get("last_used_ms")
     is_undecided = details["decided"] == details["requested"]
     return {
         "Status": f"{_format_plain_status(details)}, version {details['version']}",
@@ -169,6 +171,7 @@ def _summarize_grant(details: dict[str, Any], zone: tzinfo) -> dict[str, str | l
         **_summarize_pending(details),
         **_summarize_emergency(details["emergency"], zone),
         "Usage": stated_usage if usage else None,
+        "Last use": format_time(last_used_ms, zone) if last_used_ms else None,
         **_summarize_retention(details["retention"], zone),
     }
 
@@ -208,6 +211,7 @@ def _summarize_pending(details: dict[str, Any]) -> dict[str, str | list[str]]:
         return {}
     return {
         "Pending": f"version {pending['version']} ({pending['stage']})",
+        "Change": format_change(details),
         "Approved by": ", ".join(pending["approved_by"]),
     }
 
@@ -276,6 +280,25 @@ def _format_plain_status(item: dict[str, Any]) -> str:
     is_open = item["status"] in ("requested", "approved", "suspended")
     has_lost_party = is_open and item["denial_code"] == "department-retired"
     return "ended (a party is retired)" if has_lost_party else str(item["status"])
+
+
+def format_change(item: dict[str, Any]) -> str:
+    """Return the mark of a grant's pending version, or "" if it has none."""
+    if item["pending"] is None:
+        return ""
+    return CHANGE_LABELS.get(item["pending"].get("change"), "unknown").lower()
+
+
+def format_last_day(end_ms: int, zone: tzinfo) -> str:
+    """Return the last day before an exclusive end."""
+    return format_date(get_last_valid_ms(end_ms), zone)
+
+
+def format_last_use(item: dict[str, Any], zone: tzinfo) -> str:
+    """Return the day of a grant's latest exchange. An earlier release's node does not state it."""
+    if "last_used_ms" not in item:
+        return "unknown"
+    return "never" if item["last_used_ms"] is None else format_date(item["last_used_ms"], zone)
 
 
 def format_next_action(next_action: dict[str, Any] | None, zone: tzinfo) -> str:

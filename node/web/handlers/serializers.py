@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from common.terms.grant_changes import classify_change
 from contracts.catalogue import Dataset, get_dataset
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import (
@@ -24,6 +25,7 @@ from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
 from ledger.codec import required_rules_version
 from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.grant_dates import find_last_use_ms
 from node.web.handlers.grant_descriptions import get_grant_dataset, is_in_my_data
 from node.web.handlers.grant_warnings import list_terms_warnings
 from node.web.handlers.schemas.sharing import (
@@ -99,6 +101,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         legal_reference=request.legal_reference,
         valid_from_ms=request.valid_from_ms,
         valid_until_ms=request.valid_until_ms,
+        end_ms=grant.end_ms,
         limits=to_jsonable(request.limits),
         onward=request.onward,
         modes=list(request.modes),
@@ -135,6 +138,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         acknowledged=grant.acknowledged,
         voided=grant.voided,
         denied=grant.denied,
+        last_used_ms=find_last_use_ms(view, grant),
     )
 
 
@@ -167,11 +171,15 @@ def _pending_view(
 ) -> PendingView:
     due = decision_deadline_ms(view, pending)
     terms = pending.allowed or grant.latest_request
+    dataset = get_grant_dataset(view, grant)
+    change = classify_change(grant, dataset)
+    assert change is not None, "a version is pending"
     return PendingView(
         version=pending.version,
+        change=change,
         request=to_jsonable(grant.latest_request),
         allowed=to_jsonable(pending.allowed),
-        coverage=derive_coverage(get_grant_dataset(view, grant), terms.fields),
+        coverage=derive_coverage(dataset, terms.fields),
         warnings=list_terms_warnings(view, terms),
         stage=pending.stage,
         sharing=pending.sharing,

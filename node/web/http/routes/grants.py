@@ -4,11 +4,14 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
+from common.terms.grant_changes import Change, classify_change
 from contracts import grants as contract
 from contracts.grants import has_ended
 from contracts.state import grant_events_list, receipts_list
-from node.web.handlers import grants
+from node.web.handlers import grants, renewals
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_dates import DateFilter
+from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.id_resolution import check_departments
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import paginate
@@ -19,17 +22,28 @@ from node.web.handlers.schemas.sharing import (
     DryRunResult,
     GrantPage,
     GrantRequestBody,
+    GrantVersionsBody,
     GrantView,
     Name,
     PartialApprovalBody,
     RecordPage,
+    RenewalResults,
+    RenewalsBody,
+    RenewalView,
     WriteResult,
 )
 from node.web.handlers.scope import get_visible_grant, may_see_grant
 from node.web.handlers.serializers import grant_view
 from node.web.handlers.submit import write
 from node.web.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
-from node.web.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.web.http.parameters import (
+    Consistent,
+    CursorQuery,
+    DryRunQuery,
+    LimitQuery,
+    Options,
+    WaitQuery,
+)
 from node.web.http.routing import StrictRoute
 from node.web.tokens import Token
 
@@ -50,6 +64,62 @@ async def request_grant(
 ) -> WriteResult | DryRunResult:
     """Request a grant from a provider. The record ID in the response is the grant's ID."""
     return await grants.request_grant(department, token, payload, options)
+
+
+@router.post("/renew")
+async def renew_grants(
+    department: DepartmentDep,
+    token: Steward,
+    payload: RenewalsBody,
+    wait: WaitQuery = "certified",
+    dry_run: DryRunQuery = False,
+) -> RenewalResults:
+    """Ask to extend many grants on their current terms, as their consumer.
+
+    Name each grant with its `version` in force. Each gets its own result, so check every `outcome`.
+    Repeating the request is harmless.
+    """
+    until_ms = payload.valid_until_ms
+    results = await renewals.request_renewals(
+        department, token, payload.versions, until_ms=until_ms, dry_run=dry_run, wait=wait
+    )
+    return RenewalResults(items=list(map(_renewal_view, results)))
+
+
+@router.post("/approve-renewals")
+async def approve_renewals(
+    department: DepartmentDep,
+    token: Steward,
+    payload: GrantVersionsBody,
+    wait: WaitQuery = "certified",
+    dry_run: DryRunQuery = False,
+) -> RenewalResults:
+    """Approve many renewals that change nothing but the dates, as the provider or a co-approver.
+
+    Name each grant with its `pending.version`. Any other version, and one whose `pending.change`
+    is not `renewal`, stays pending. Each grant gets its own result, so check every `outcome`.
+    Repeating the request is harmless.
+    """
+    results = await renewals.approve_renewals(
+        department, token, payload.versions, dry_run=dry_run, wait=wait
+    )
+    return RenewalResults(items=list(map(_renewal_view, results)))
+
+
+def _renewal_view(result: renewals.RenewalResult) -> RenewalView:
+    code, detail = result.reason, renewals.REASONS.get(result.reason or "")
+    if (problem := result.problem) is not None:
+        code = problem.code or problem.kind
+        detail = f"{problem.definition.meaning} ({problem.detail})"
+    return RenewalView(
+        grant_id=result.grant_id,
+        version=result.version,
+        outcome=result.outcome,
+        valid_until_ms=result.valid_until_ms,
+        code=code,
+        detail=detail,
+        warnings=list(result.warnings),
+    )
 
 
 @router.get("", dependencies=[Consistent])
@@ -75,6 +145,21 @@ def list_grants(
         Name | None,
         Query(description="only grants awaiting an action by this department; `me` for your own"),
     ] = None,
+    change: Annotated[
+        Change | None, Query(description="only grants with this `pending.change`")
+    ] = None,
+    ends_before_ms: Annotated[
+        int | None, Query(description="only grants whose `end_ms` is at most this")
+    ] = None,
+    ends_after_ms: Annotated[
+        int | None, Query(description="only grants whose `end_ms` is later")
+    ] = None,
+    used_since_ms: Annotated[
+        int | None, Query(description="only grants whose `last_used_ms` is at least this")
+    ] = None,
+    unused_since_ms: Annotated[
+        int | None, Query(description="only grants whose `last_used_ms` is earlier, or null")
+    ] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> GrantPage:
@@ -82,6 +167,12 @@ def list_grants(
     now_ms = department.node.ledger_clock.now_ms()
     if awaiting == "me":
         awaiting = department.name
+    dates = DateFilter(
+        ends_before_ms=ends_before_ms,
+        ends_after_ms=ends_after_ms,
+        used_since_ms=used_since_ms,
+        unused_since_ms=unused_since_ms,
+    )
     with open_snapshot(department) as view:
         check_departments(view, consumer, provider, awaiting)
 
@@ -94,6 +185,11 @@ def list_grants(
                 and dataset in (None, grant_state.request.dataset)
                 and application in (None, *grant_state.request.applications)
                 and (ended is None or ended == has_ended(view, grant_state, time_ms=now_ms))
+                and (
+                    change is None
+                    or change == classify_change(grant_state, get_grant_dataset(view, grant_state))
+                )
+                and dates.matches(view, grant_state)
             )
             if awaiting is not None:
                 upcoming = contract.get_next_action(view, grant_state, time_ms=now_ms)
