@@ -82,11 +82,11 @@ def grant_renew(
     \b
     concordat grant renew --ends-before 2027-04-01 --used-since 2026-10-01 --until 2028-03-31
     """
+    client = connect(url, token)
     if (days is None) == (until is None):
         raise click.UsageError("give the new end with either --days or --until")
     if bool(grant_ids) == (is_all or _has_filter(filters)):
         raise click.UsageError("select the grants either by ID, or with filters or --all")
-    client = connect(url, token)
     if until is None:
         until = datetime.now(client.zone).date() + timedelta(days or 0)
     own = {"consumer": client.get("/v1/whoami")["department"], "ended": bool(filters["ended"])}

@@ -25,6 +25,7 @@ from starlette.types import Receive, Scope, Send
 
 from common.bidi import isolate_in_html
 from common.i18n import nest_quotes
+from common.terms.grant_changes import CHANGE_LABELS, classify_change
 from contracts.consortium import get_key_host, get_node
 from contracts.issuers import get_portal
 from contracts.limits import ROWS_MIN
@@ -59,6 +60,7 @@ from node.web.console.widgets import Widgets
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import (
     get_department_title,
+    get_grant_dataset,
     has_my_data,
     list_grant_terms,
     load_field_titles,
@@ -378,6 +380,7 @@ class Console:
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "dataset_title": lambda dataset_id: dataset_title(view, dataset_id, ctx.translator),
             "key_host": partial(get_key_host, view),
+            "grant_change": lambda grant: classify_change(grant, get_grant_dataset(view, grant)),
             "grant_purpose": partial(grant_purpose, view, ctx.translator),
             "grant_terms": partial(list_grant_terms, view, ctx.translator, time_ms=ledger_ms),
             "has_my_data": partial(has_my_data, view, time_ms=ledger_ms),
@@ -427,6 +430,7 @@ class Console:
             logo=draw_seal([True] * 5, checked=True),
             draw_seal=draw_seal,
             seals=seals,
+            change_labels=CHANGE_LABELS,
             smallest_count=ROWS_MIN,
             widgets=Widgets(translator),
             static=lambda name: self._static_url + name,

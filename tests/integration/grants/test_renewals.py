@@ -12,6 +12,7 @@ from support import node_pair
 from support.api_caller import Caller
 from support.grant_variants import DESCRIPTION, OFFER
 from support.renewals import Season, read_outcomes, run, steward_commands
+from support.runbook_commands import page_section
 
 from contracts.calendars import DAY_MS
 from contracts.emergencies import EmergencyConfirm, EmergencyStart
@@ -291,5 +292,21 @@ def test_lists_filter_by_end_and_last_use(tmp_path: Path) -> None:
             with patch.object(clock, "now_ms", return_value=start_ms + 25 * DAY_MS):
                 assert await select(f"renew {short} --days 90 --dry-run") == {"used"}
                 assert await select("renew --ended --days 90 --dry-run") == {"idle", "denied"}
+
+    run(tmp_path, scenario)
+
+
+def test_commands_of_the_guide_renew_a_grant(tmp_path: Path) -> None:
+    async def scenario(season: Season) -> None:
+        async with (
+            steward_commands(season.pair.consumer) as consumer,
+            steward_commands(season.pair.provider) as provider,
+        ):
+            for line in page_section("Renew many grants", guide="grants.md"):
+                if line.startswith("concordat login"):
+                    steward = provider if "registry" in line else consumer
+                else:
+                    assert (await steward(line.removeprefix("concordat grant"))).exit_code == 0
+        assert (await season.get("sample")).version == 2
 
     run(tmp_path, scenario)

@@ -359,6 +359,8 @@ OTHER_STATES = (
     PageState("own request", "/console/requests/{ours}"),
     PageState("own grant", "/console/requests/{held}"),
     PageState("amendment", "/console/requests/{held}/amend"),
+    PageState("renewals", "/console/grants/renew"),
+    PageState("renewals to approve", "/console/grants/approve-renewals"),
     PageState("own dataset", "/console/catalogue/civil-affairs/residents"),
     PageState("dataset, auditor", "/console/catalogue/civil-affairs/residents", "auditor"),
     PageState(

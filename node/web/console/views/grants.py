@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from urllib.parse import urlencode
 
 from common.i18n import N_
+from common.terms.grant_changes import CHANGE_LABELS, classify_change
 from contracts.consortium import get_active_departments
 from contracts.grants import (
     Grant,
@@ -22,7 +23,8 @@ from node.roles import READER_ROLES
 from node.web.console import dashboard
 from node.web.console.cells import CellBuilder, grant_url, total_cell
 from node.web.console.page_context import PageContext, PageResponse, WebPage
-from node.web.console.tables import Cell, Table, is_download, time_cell
+from node.web.console.tables import Cell, Table, is_download, last_day_cell, time_cell
+from node.web.handlers.grant_dates import DateFilter, find_last_use_ms
 from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import PAGE_ROWS_MAX
@@ -38,7 +40,13 @@ SCOPES = {
 }
 """Which grants are listed. The nodes create those for My data themselves, so they stay apart."""
 
-FILTERS = ("scope", "status", "consumer", "provider", "dataset", "application", "q")
+DATE_FILTERS = {"ends_before": 0, "ends_after": 1, "used_since": 0, "unused_since": 0}
+"""The filters that take a day. The bound is the midnight before it (0) or after it (1)."""
+
+BULK_FILTERS = ("consumer", "provider", "dataset", "application", "q", *DATE_FILTERS)
+"""The filters that the links to the pages for many grants pass on."""
+
+FILTERS = ("scope", "status", "change", *BULK_FILTERS)
 
 STATUSES = {
     "requested": N_("Awaiting a decision"),
@@ -89,32 +97,30 @@ def purpose_cell(ctx: PageContext, grant: Grant, description: str) -> Cell:
 
 def _show_grants(ctx: PageContext) -> PageResponse:
     """List the matching grants, newest first. A page searches at most `PAGE_ROWS_MAX` grants."""
-    filters = {name: ctx.query.get(name, "").strip()[:200] for name in FILTERS}
-    after = ctx.query.get("after", "")
+    filters, after = read_filters(ctx), ctx.query.get("after", "")
     if not filters["scope"]:
         is_unfiltered = not any(filters.values())
         filters["scope"] = "own" if ctx.token.role == "steward" and is_unfiltered else "all"
-    are_choices_valid = filters["scope"] in SCOPES and filters["status"] in ("", *STATUSES)
-    if not are_choices_valid or not re.fullmatch("([0-9a-f]{64})?", after):
-        raise Problem("invalid-request", LocalizedText("a filter has an unknown value"))
-    now_ms = ctx.department.node.ledger_clock.now_ms()
+    if not re.fullmatch("([0-9a-f]{64})?", after):
+        raise _unknown_filter_value()
     grant_ids = dashboard.get_usage_stats(ctx).newest_grants(after, limit=PAGE_ROWS_MAX)
     rows: list[list[Cell]] = []
     cursor = grant_ids[-1] if len(grant_ids) == PAGE_ROWS_MAX else ""
     with open_snapshot(ctx.department) as view:
-        cells, last_shown = CellBuilder(ctx, view), ""
+        grant_filter, last_shown = GrantFilter(ctx, view, filters), ""
         for grant in filter(None, (get_grant(view, bytes.fromhex(each)) for each in grant_ids)):
-            if _matches(ctx, view, cells, grant, filters, now_ms):
+            if grant_filter.matches(grant):
                 if len(rows) == PAGE_SIZE and not is_download(ctx):
                     cursor = last_shown
                     break
-                rows.append(_build_row(ctx, view, cells, grant, now_ms))
+                rows.append(_build_row(ctx, view, grant_filter.cells, grant, grant_filter.now_ms))
                 last_shown = grant.grant_id.hex()
-        chosen = {filters["consumer"], filters["provider"]} - {""}
-        members = sorted({*get_active_departments(view), *chosen})
+        members = grant_filter.list_departments()
     _ = ctx.translator
     headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Fields")]
-    headings += [_("Status"), _("Requested on"), _("Receipts")]
+    headings += [_("Status"), _("Last day"), _("Last use"), _("Receipts")]
+    if is_download(ctx):  # the page has no room for it
+        headings.append(_("Requested on"))
     is_incomplete = is_download(ctx) and bool(cursor)
     return ctx.render(
         "grants.html",
@@ -124,6 +130,7 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         scopes=SCOPES,
         statuses=STATUSES,
         members=members,
+        bulk_filters={name: filters[name] for name in BULK_FILTERS if filters[name]},
         first_url=after and f"?{urlencode(filters)}",
         next_url=cursor and f"?{urlencode(filters | {'after': cursor})}",
     )
@@ -140,42 +147,79 @@ def _is_in_scope(view: LedgerView, grant: Grant, scope: str, department: str) ->
     return scope == "all"
 
 
-def _matches(
-    ctx: PageContext,
-    view: LedgerView,
-    cells: CellBuilder,
-    grant: Grant,
-    filters: Mapping[str, str],
-    now_ms: int,
-) -> bool:
-    request, status = grant.request, filters["status"]
-    if not (
-        ctx.token.covers(request.dataset_name)
-        and _is_in_scope(view, grant, filters["scope"], ctx.department.name)
-        and filters["consumer"] in ("", grant.consumer)
-        and filters["provider"] in ("", request.provider)
-        and (
-            filters["application"] in ("", *request.applications)
-            or filters["application"]
-            in (cells.applications(grant.consumer, [name]) for name in request.applications)
-        )
-        and (
-            has_ended(view, grant, time_ms=now_ms)
-            if status == "ended"
-            else not status or status == get_grant_status(view, grant, now_ms)
-        )
-    ):
-        return False
-    if filters["dataset"] not in ("", request.dataset_name, request.dataset):
-        title = str(cells.dataset(request.dataset_name).value)
-        if filters["dataset"].casefold() not in title.casefold():
+def read_filters(ctx: PageContext) -> dict[str, str]:
+    """Return the value of each of the `FILTERS` in the URL, or "" for one that is not set."""
+    return {name: ctx.query.get(name, "").strip()[:200] for name in FILTERS}
+
+
+def _unknown_filter_value() -> Problem:
+    return Problem("invalid-request", LocalizedText("a filter has an unknown value"))
+
+
+class GrantFilter:
+    """Selects the grants that the user may see, and that match the values of the `FILTERS`."""
+
+    def __init__(self, ctx: PageContext, view: LedgerView, values: Mapping[str, str]) -> None:
+        """Parse the values. Raises Problem if one is invalid."""
+        self._ctx = ctx
+        self._view = view
+        self.values = values
+        self.cells = CellBuilder(ctx, view)
+        self.now_ms = ctx.department.node.ledger_clock.now_ms()
+        choices = {"scope": SCOPES, "status": ("", *STATUSES), "change": ("", *CHANGE_LABELS)}
+        if any(values[name] not in allowed for name, allowed in choices.items()):
+            raise _unknown_filter_value()
+        try:
+            bounds = {
+                f"{name}_ms": ctx.translator.midnight_ms(values[name], after=after)
+                for name, after in DATE_FILTERS.items()
+                if values[name]
+            }
+        except ValueError, OverflowError, OSError:
+            raise _unknown_filter_value() from None
+        self._dates = DateFilter(**bounds)
+
+    def list_departments(self) -> list[str]:
+        """Return the choices for the provider and the consumer."""
+        chosen = {self.values["consumer"], self.values["provider"]} - {""}
+        return sorted({*get_active_departments(self._view), *chosen})
+
+    def matches(self, grant: Grant) -> bool:
+        """Return True if a grant passes all filters. Blocks."""
+        ctx, view, cells, filters = self._ctx, self._view, self.cells, self.values
+        request, status, now_ms = grant.request, filters["status"], self.now_ms
+        if not (
+            ctx.token.covers(request.dataset_name)
+            and _is_in_scope(view, grant, filters["scope"], ctx.department.name)
+            and filters["consumer"] in ("", grant.consumer)
+            and filters["provider"] in ("", request.provider)
+            and (
+                filters["application"] in ("", *request.applications)
+                or filters["application"]
+                in (cells.applications(grant.consumer, [name]) for name in request.applications)
+            )
+            and (
+                has_ended(view, grant, time_ms=now_ms)
+                if status == "ended"
+                else not status or status == get_grant_status(view, grant, now_ms)
+            )
+            and (
+                not filters["change"]
+                or filters["change"] == classify_change(grant, get_grant_dataset(view, grant))
+            )
+            and self._dates.matches(view, grant)
+        ):
             return False
-    if not filters["q"]:
-        return True
-    texts = [str(cell.value) for cell in _build_row(ctx, view, cells, grant, now_ms)[:5]]
-    texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
-    text = " ".join(texts).casefold()
-    return all(word in text for word in filters["q"].casefold().split())
+        if filters["dataset"] not in ("", request.dataset_name, request.dataset):
+            title = str(cells.dataset(request.dataset_name).value)
+            if filters["dataset"].casefold() not in title.casefold():
+                return False
+        if not filters["q"]:
+            return True
+        texts = [str(cell.value) for cell in _build_row(ctx, view, cells, grant, now_ms)[:5]]
+        texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
+        text = " ".join(texts).casefold()
+        return all(word in text for word in filters["q"].casefold().split())
 
 
 def _build_row(
@@ -187,6 +231,12 @@ def _build_row(
         verdict = grant.emergency.review.verdict
         label += ctx._("; ") + ctx._(VERDICTS[verdict])
         is_warning = is_warning or verdict == "unjustified"
+    if change := classify_change(grant, get_grant_dataset(view, grant)):
+        mark = ctx._(CHANGE_LABELS[change])
+        label += ctx._("; ") + (mark if change == "new" else ctx._("Pending: %(mark)s", mark=mark))
+        is_warning = is_warning or change == "wider"
+    last_use_ms = find_last_use_ms(view, grant)
+    last_use = ctx._("Never") if last_use_ms is None else ctx.translator.format_date(last_use_ms)
     return [
         purpose_cell(ctx, grant, request.description),
         cells.department(grant.consumer),
@@ -194,8 +244,10 @@ def _build_row(
         cells.department(request.provider),
         cells.fields(request.dataset_name, request.fields),
         Cell(label, is_warning=is_warning),
-        time_cell(ctx, grant.requested.time_ms),
+        last_day_cell(ctx, grant.end_ms),
+        Cell(time_cell(ctx, last_use_ms).value, last_use),
         total_cell(grant.exchanges, "receipts", grant=grant.grant_id.hex()),
+        *([time_cell(ctx, grant.requested.time_ms)] if is_download(ctx) else []),
     ]
 
 

@@ -77,7 +77,7 @@ async def renew_grants(
     """Ask to extend many grants on their current terms, as their consumer.
 
     Name each grant with its `version` in force. Each gets its own result, so check every `outcome`.
-    Repeating the request is harmless.
+    Repeating the request is harmless, so it needs no `Idempotency-Key`.
     """
     until_ms = payload.valid_until_ms
     results = await renewals.request_renewals(
@@ -98,7 +98,7 @@ async def approve_renewals(
 
     Name each grant with its `pending.version`. Any other version, and one whose `pending.change`
     is not `renewal`, stays pending. Each grant gets its own result, so check every `outcome`.
-    Repeating the request is harmless.
+    Repeating the request is harmless, so it needs no `Idempotency-Key`.
     """
     results = await renewals.approve_renewals(
         department, token, payload.versions, dry_run=dry_run, wait=wait

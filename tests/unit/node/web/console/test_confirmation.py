@@ -15,6 +15,8 @@ from node.web.console.views import PAGES
 CONFIRMED = {
     "/console/consortium/vote",
     "/console/data-protection/consents",
+    "/console/grants/approve-renewals",
+    "/console/grants/renew",
     "/console/publish-service",
     "/console/publish/{name}",
     "/console/requests/{grant_id}",

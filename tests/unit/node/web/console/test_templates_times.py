@@ -22,6 +22,7 @@ NOT_EVIDENCE = {
     "grant_overview.html": {"ago"},  # beside the exact time
     "macros.html": {"ago", "day", "month", "time", "weekday"},  # a deadline as a calendar leaf
     "my_data.html": {"first_day", "iso_day"},  # the name of a period, and an attribute
+    "renewal_macros.html": {"iso_day"},  # the values of filters
 }
 
 
