@@ -21,6 +21,7 @@ from fastapi.routing import iter_route_contexts
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, run
 from support.openapi import APP
 
+from contracts.calendars import DAY_MS
 from node.admin.server.app import make_app
 from node.roles import ROLES, Role
 from node.web.console.app import PAGES
@@ -145,6 +146,8 @@ def fill_path(path: str, pair: Pair) -> str:
 def build_inputs(operation: dict[str, Any], pair: Pair) -> dict[str, Any]:
     """Return the required parameters and body of an OpenAPI operation, as options of a request."""
     values = INPUTS | dict.fromkeys(("grant_id", "concordat-grant"), pair.grant_id.hex())
+    values["grants"] = [{"grant_id": pair.grant_id.hex(), "version": 1}]
+    values["valid_until_ms"] = pair.consumer.node.ledger_clock.now_ms() + 400 * DAY_MS
     required = [each for each in operation.get("parameters", ()) if each["required"]]
     options = {
         "params": {

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -15,11 +16,14 @@ from support.renewals import Season, read_outcomes, run, steward_commands
 from support.runbook_commands import page_section
 
 from contracts.calendars import DAY_MS
+from contracts.catalogue import DatasetOffer
 from contracts.emergencies import EmergencyConfirm, EmergencyStart
 from contracts.grants import GrantApprove, GrantDecision, GrantReply, PartialApproval
 from contracts.limits import Limits
+from integration.data_protection.retention_settings import SETTINGS
 from ledger.codec import encode
 from ledger.timestamps import format_date
+from node.admin import dev
 from node.admin.dev import _submit
 from node.web.handlers import renewals
 from node.web.handlers.problems import Problem
@@ -310,3 +314,24 @@ def test_commands_of_the_guide_renew_a_grant(tmp_path: Path) -> None:
         assert (await season.get("sample")).version == 2
 
     run(tmp_path, scenario)
+
+
+def test_last_use_outlasts_the_retention(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dev, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
+
+    async def scenario(season: Season) -> None:
+        pair, start_ms = season.pair, season.now_ms
+        await season.add("busy")
+        await node_pair.exchange_for_case(pair, "SYN-0001", case="A")
+        steward, path = Caller(pair.provider, "steward"), f"/v1/grants/{pair.grant_id.hex()}"
+        last_used_ms = (await steward.get(path))["last_used_ms"]
+        assert start_ms <= last_used_ms <= season.now_ms
+        while (await season.get("sample")).expiry is None:
+            await node_pair.exchange_for_case(pair, "SYN-0001", case="B", by=season.ids["busy"])
+            await pair.provider.usage_indexer.poll()
+            await pair.provider.retention.poll()
+        assert (await steward.get(path))["last_used_ms"] == last_used_ms
+        busy = await steward.get(f"/v1/grants/{season.ids['busy'].hex()}")
+        assert busy["last_used_ms"] > last_used_ms + 1_000
+
+    run(tmp_path, scenario, settings=SETTINGS)
