@@ -20,13 +20,13 @@ from node.roles import READER_ROLES
 from node.web.console.cells import CellBuilder
 from node.web.console.confirmation import require_confirmation
 from node.web.console.field_labels import load_description
-from node.web.console.grant_cache import READ_MAX
 from node.web.console.next_step import list_unpublished_datasets
 from node.web.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
 )
+from node.web.console.paging import select_page
 from node.web.console.tables import Table, is_download, last_day_cell
 from node.web.console.views.grant_actions import get_write_options
 from node.web.console.views.grant_history import dataset_title
@@ -42,6 +42,12 @@ from node.web.handlers.submit import write
 
 PAGE_SIZE = 50
 """Datasets per page."""
+
+UNPUBLISHED_MAX = 20
+"""Unpublished data sources per page."""
+
+CONSUMERS_MAX = 100
+"""Grants per page of a dataset's consumers."""
 
 DOWNLOADED_MAX = 5_000
 """Maximum number of datasets in a download, which covers all pages of a search."""
@@ -74,7 +80,8 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
         datasets.pop()
         last, _ = datasets[-1]
         next_cursor = f"{last.publisher}/{last.offer.name}"
-    is_first_page = not search and not after
+    may_publish = ctx.token.role == "steward" and not search and not after
+    unpublished = list_unpublished_datasets(ctx) if may_publish else []
     return ctx.render(
         "catalogue.html",
         datasets=datasets,
@@ -83,9 +90,7 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
         search=search,
         with_internal=with_internal,
         next_cursor=next_cursor,
-        unpublished=list_unpublished_datasets(ctx)
-        if is_first_page and ctx.token.role == "steward"
-        else [],
+        unpublished=select_page(ctx, "unpublished", unpublished, UNPUBLISHED_MAX),
     )
 
 
@@ -183,16 +188,14 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
     with open_snapshot(ctx.department) as view:
         dataset = _get_dataset(ctx, view)
         description = load_description(view, publisher, name, ctx.translator)
-        approved = list(ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms))
+        approved = ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms)
         grants = [
             each
             for each in approved
             if find_grant_usability_refusal(view, each, time_ms=now_ms) is None
         ]
         grants.sort(key=lambda grant: (grant.consumer, grant.grant_id))
-        consumers = _build_consumers_table(
-            ctx, CellBuilder(ctx, view), grants, is_incomplete=len(approved) == READ_MAX
-        )
+        consumers = _build_consumers_table(ctx, CellBuilder(ctx, view), grants)
         terms = get_current_terms(view)
         is_on_offer = is_offered(view, dataset)
     own_department = ctx.department.name
@@ -201,7 +204,9 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "dataset": dataset,
         "is_offered": is_on_offer,
         "description": description,
-        "grants": grants,
+        "grants": select_page(
+            ctx, "consumers", grants, CONSUMERS_MAX, owner_of=lambda grant: grant.consumer
+        ),
         "consumers": consumers,
         "number_title": get_number_title(ctx),
         "fields_table": _build_fields_table(ctx, description),
@@ -219,9 +224,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
     return ctx.render("dataset.html", status=status, sharing_labels=SHARING_LABELS, **context)
 
 
-def _build_consumers_table(
-    ctx: PageContext, cells: CellBuilder, grants: list[Grant], *, is_incomplete: bool
-) -> Table:
+def _build_consumers_table(ctx: PageContext, cells: CellBuilder, grants: list[Grant]) -> Table:
     _ = ctx.translator
     return Table(
         "consumers",
@@ -237,7 +240,6 @@ def _build_consumers_table(
             )
             for grant in grants
         ],
-        is_incomplete=is_incomplete,
     )
 
 

@@ -32,12 +32,14 @@ from node.web.console.page_context import (
     PageResponse,
     WebPage,
 )
+from node.web.console.paging import select_page
 from node.web.console.seals import cite_grant
 from node.web.console.views.exchange_list import list_latest_exchanges
 from node.web.console.views.grant_actions import UNCONFIRMED_ACTIONS, list_actions, submit_action
 from node.web.console.views.grant_history import (
     build_history_table,
     describe_history,
+    describe_last_action,
     find_last_message,
 )
 from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status
@@ -58,14 +60,13 @@ SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""
 
 HISTORY_MAX = 20
-"""Maximum number of history entries shown."""
+"""History entries per page."""
+
+OTHER_GRANTS_MAX = 10
+"""The consumer's other grants per page."""
 
 SAMPLED_EXCHANGES_MAX = 200
 """Number of an earlier grant's latest exchanges that are scanned for unused fields."""
-
-EARLIER_GRANTS_MAX = 5
-"""Number of earlier grants that are scanned for the latest one with exchanges."""
-
 
 FIELD_ROWS_MAX = 60
 """Maximum number of dataset fields shown. Granted and requested fields are always shown.
@@ -140,6 +141,10 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         awaited = get_next_action(view, grant, time_ms=now_ms)
         actions = list_actions(ctx, view, grant, now_ms)
         active_grants = _list_active_grants(ctx, view, grant, now_ms)
+        other_grants = sorted(
+            (other for other in active_grants if other.grant_id != grant.grant_id),
+            key=lambda other: (other.request.dataset != grant.request.dataset, other.grant_id),
+        )
         is_provider = grant.request.provider == own_department
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
         service = None if published is None else published.service
@@ -181,9 +186,10 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "rows": rows[:row_count],
             "field_count": len(rows),
             "hidden_row_count": len(rows[row_count:]),
-            "other_grants": [other for other in active_grants if other.grant_id != grant.grant_id],
+            "other_grants": select_page(ctx, "existing", other_grants, OTHER_GRANTS_MAX),
             "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
             "history": describe_history(ctx, view, grant, HISTORY_MAX),
+            "last_action": describe_last_action(ctx, view, grant),
             "last_message": find_last_message(view, grant),
             "exchanges": list_latest_exchanges(ctx, view, grant),
             "history_table": build_history_table(ctx, view, grant),
@@ -282,7 +288,7 @@ def _prior_usage(
 
 def _latest_used_grant(view: LedgerView, grant: Grant) -> Grant | None:
     name = consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
-    for grant_id in view.list_items(name).latest(EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
+    for grant_id in reversed(view.list_items(name)):
         earlier = get_grant(view, grant_id)
         if earlier is not None and earlier.exchanges:
             return earlier

@@ -1,13 +1,16 @@
 """Finds the grants that a consumer has to renew, for the Inbox and the emails."""
 
 import math
+from collections.abc import Iterable
 from functools import cache
+from itertools import takewhile
+from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
 from contracts.consortium import find_inactive_department_refusal
 from contracts.dataset_lifecycle import is_offered
-from contracts.grants import Grant, find_grant_usability_refusal
+from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from contracts.state import receipts_list
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import GrantCache
@@ -22,6 +25,23 @@ RENEWAL_DAYS_MAX = 3_650
 """The most that `concordat grant amend --days` accepts."""
 
 
+class _Access(NamedTuple):
+    """Who may read what under a grant."""
+
+    fields: frozenset[object]
+    modes: frozenset[object]
+    applications: frozenset[object]
+    row_filter: frozenset[object]
+
+    def covers(self, other: _Access) -> bool:
+        return (
+            self.row_filter <= other.row_filter
+            and self.applications >= other.applications
+            and self.fields >= other.fields
+            and self.modes >= other.modes
+        )
+
+
 def list_grants_to_renew(
     view: LedgerView, grants: GrantCache, consumer: str, *, now_ms: int
 ) -> list[Grant]:
@@ -32,18 +52,30 @@ def list_grants_to_renew(
     ending = grants.ending(view, consumer, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS)
 
     @cache
-    def list_approved(provider: str, dataset: str) -> list[Grant]:
-        approved = grants.between(view, consumer, provider, now_ms=now_ms)
-        return [each for each in approved if each.request.dataset == dataset]
+    def group_approved(provider: str) -> dict[tuple[str, str], dict[_Access, list[Grant]]]:
+        return _group_by_access(grants.between(view, consumer, provider, now_ms=now_ms))
+
+    @cache
+    def list_covering(provider: str, dataset: str, purpose: str, access: _Access) -> list[Grant]:
+        groups = group_approved(provider).get((dataset, purpose), {})
+        covering = [grant for key in groups if key.covers(access) for grant in groups[key]]
+        return sorted(covering, key=lambda grant: -grant.request.valid_until_ms)
+
+    def is_replaced(terms: GrantRequest) -> bool:
+        """Return True if another grant lets the same applications read the same data afterwards."""
+        end_ms = max(terms.valid_until_ms, now_ms)
+        covering = list_covering(terms.provider, terms.dataset, terms.purpose, _get_access(terms))
+        return any(
+            find_grant_usability_refusal(view, other, time_ms=end_ms) is None
+            for other in takewhile(lambda other: end_ms < other.request.valid_until_ms, covering)
+        )
 
     due = [
         grant
         for grant in ending
         if _is_renewable(view, grant)
         and (now_ms < grant.request.valid_until_ms or _was_in_use(view, grant))
-        and not _is_replaced(
-            view, grant, list_approved(grant.request.provider, grant.request.dataset), now_ms
-        )
+        and not is_replaced(grant.request)
     ]
     return sorted(due, key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
 
@@ -75,17 +107,16 @@ def _was_in_use(view: LedgerView, grant: Grant) -> bool:
     )
 
 
-def _is_replaced(view: LedgerView, grant: Grant, others: list[Grant], now_ms: int) -> bool:
-    """Return True if another grant lets the same applications read the same data afterwards."""
-    terms = grant.request
-    end_ms = max(terms.valid_until_ms, now_ms)
-    return any(
-        other.request.purpose == terms.purpose
-        and other.emergency is None
-        and set(terms.fields) <= set(other.request.fields)
-        and set(terms.modes) <= set(other.request.modes)
-        and set(other.request.row_filter) <= set(terms.row_filter)
-        and set(terms.applications) <= set(other.request.applications)
-        and find_grant_usability_refusal(view, other, time_ms=end_ms) is None
-        for other in others
-    )
+def _get_access(terms: GrantRequest) -> _Access:
+    parts = terms.fields, terms.modes, terms.applications, terms.row_filter
+    return _Access(*map(frozenset[object], parts))
+
+
+def _group_by_access(grants: Iterable[Grant]) -> dict[tuple[str, str], dict[_Access, list[Grant]]]:
+    """Group grants by dataset and purpose, and then by access, to compare each access only once."""
+    groups: dict[tuple[str, str], dict[_Access, list[Grant]]] = {}
+    for grant in grants:
+        if grant.emergency is None:
+            by_access = groups.setdefault((grant.request.dataset, grant.request.purpose), {})
+            by_access.setdefault(_get_access(grant.request), []).append(grant)
+    return groups
