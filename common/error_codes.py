@@ -222,8 +222,9 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
     "deadline-exceeded": Failure(
         "The provider's node is responding, but did not release the data before the request's "
         "deadline. It may still read the data, and then voids the receipt.",
-        "Retry, request less data, or raise the request's `timeout_ms` or this node's "
-        "`http.wait_timeout_ms`.",
+        "Retry, request less data, or raise the deadline: `timeout_ms=` in the Python client, "
+        "`--timeout-ms` for `concordat exchange get`, or `?timeout_ms=` in the API. Its default is "
+        "this node's `http.wait_timeout_ms`.",
         status=504,
         ejects="dataset",
     ),

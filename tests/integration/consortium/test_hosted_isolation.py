@@ -66,7 +66,7 @@ INPUTS: dict[str, Any] = {
     **dict.fromkeys(("case", "reason", "title", "situation", "findings", "id_token"), "a test"),
     **dict.fromkeys(("identifier", "userCode", "X-Road-UserId", "Concordat-ID-Token"), "SYN-0001"),
     **dict.fromkeys(("version", "start", "old", "new", "until_ms", "signed_ms"), 1),
-    "identifiers": ["SYN-0001"],
+    **dict.fromkeys(("identifiers", "numbers"), ("SYN-0001",)),
     "terms": {
         **dict.fromkeys(("consent_id", "grant_id", "blinding"), "1" * 64),
         "grant_version": 1,

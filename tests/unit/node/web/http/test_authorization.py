@@ -35,7 +35,7 @@ ROUTES_BY_ROLES = {
         GET /v1/datasets/{publisher}/{name}/description/file""",
     "steward app": """
         POST /v1/exchanges, GET /v1/exchanges/{exchange_id}/rows, POST /v1/exports,
-        GET /v1/writes/{key}, GET /v1/filings/{key},
+        GET /v1/writes/{key}, GET /v1/filings/{key}, POST /v1/lookups/plan,
         GET /v1/exports/{export_id}, DELETE /v1/exports/{export_id},
         GET /v1/exports/{export_id}/content, POST /cgi-bin/consumer_proxy,
         """
