@@ -22,6 +22,7 @@ from contracts.grants import (
 )
 from contracts.limits import EXCHANGE_USAGE_MIN
 from contracts.retention import get_holds, list_unconfirmed_custodians
+from contracts.row_filters import digest_row_filter
 from contracts.services import Service
 from ledger.codec import required_rules_version
 from node.replication.storage.ledger_view import LedgerView
@@ -106,6 +107,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         onward=request.onward,
         modes=list(request.modes),
         row_filter=to_jsonable(request.row_filter),
+        row_filter_digest=digest_row_filter(request.row_filter),
         applications=list(request.applications),
         reported=dataset.offer.delivery == "external",
         disclosure=request.disclosure,
@@ -117,7 +119,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         subject_field=dataset.subject_field,
         local_fields=list_local_fields(dataset),
         nested_fields=list(dataset.nested_fields),
-        warnings=list_terms_warnings(view, request),
+        warnings=list_terms_warnings(view, request, requested=grant.original_request),
         original_request=to_jsonable(grant.original_request),
         co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,
@@ -174,13 +176,14 @@ def _pending_view(
     dataset = get_grant_dataset(view, grant)
     change = classify_change(grant, dataset)
     assert change is not None, "a version is pending"
+    current = None if grant.status == "requested" else grant.request
     return PendingView(
         version=pending.version,
         change=change,
         request=to_jsonable(grant.latest_request),
         allowed=to_jsonable(pending.allowed),
         coverage=derive_coverage(dataset, terms.fields),
-        warnings=list_terms_warnings(view, terms),
+        warnings=list_terms_warnings(view, terms, current=current, requested=grant.latest_request),
         stage=pending.stage,
         sharing=pending.sharing,
         deciders=list(get_approvers(view, grant)),

@@ -21,6 +21,7 @@ from node.web.console.views.dataset_changes import (
     list_versions_since,
 )
 from node.web.console.views.grant_history import get_action, get_comment, iter_history
+from node.web.handlers.grant_versions import iter_row_filter_changes
 
 _DECISIONS = {
     "suspend": N_("Your grant was suspended"),
@@ -39,6 +40,7 @@ _CONSUMER_VOTES = {
     "retired": N_("The consortium has removed your department"),
 }
 _CHANGED = N_("A dataset that you use has changed")
+_FILTER_CHANGED = N_("A changed row filter changes the answers that your applications get")
 _WITHDRAWN = N_("The dataset was withdrawn")
 _EXPIRED = N_("Your emergency access has expired")
 _ORIGIN_STOPPED = N_("The provider has lost access to a source of this dataset")
@@ -71,7 +73,12 @@ def list_access_changes(
     changes = [
         (grant, change)
         for grant in grants.recently_granted(view, consumer, now_ms=now_ms)
-        for find in (finder.iter_direct, finder.iter_inherited, finder.iter_versions)
+        for find in (
+            finder.iter_direct,
+            finder.iter_inherited,
+            finder.iter_versions,
+            finder.iter_filters,
+        )
         for change in find(grant)
         if max(now_ms - RECENT_MS, grant.requested.time_ms) <= change.time_ms
         and change.time_ms <= grant.request.valid_until_ms
@@ -98,6 +105,13 @@ class _ChangeFinder:
         versions = self._list_versions(provider, grant.request.dataset)
         for change in list_dataset_changes(versions, since_ms):
             yield AccessChange(change.new.time_ms, _CHANGED, provider, dataset_change=change)
+
+    def iter_filters(self, grant: Grant) -> Iterator[AccessChange]:
+        """Yield the approvals that changed a grant's row filter."""
+        if grant.status != "revoked" and grant.decided.time_ms >= self._now_ms - RECENT_MS:
+            for record in iter_row_filter_changes(self._view, grant):
+                time_ms = self._view.read_block_header(record.height).time_ms
+                yield AccessChange(time_ms, _FILTER_CHANGED, record.header.department)
 
     def iter_direct(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the changes to a grant, its dataset and its two parties."""

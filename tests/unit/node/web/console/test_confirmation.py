@@ -13,6 +13,7 @@ from node.web.console.i18n import Translator
 from node.web.console.views import PAGES
 
 CONFIRMED = {
+    "/console/catalogue/{publisher}/{name}",
     "/console/consortium/vote",
     "/console/data-protection/consents",
     "/console/grants/approve-renewals",
@@ -26,8 +27,6 @@ CONFIRMED = {
 """Routes with a decisive or destructive action."""
 
 IMMEDIATE = {
-    # Requests and messages, which change nobody's access.
-    "/console/catalogue/{publisher}/{name}",
     # Lookups.
     "/console/data-protection",
     "/console/exchange",
