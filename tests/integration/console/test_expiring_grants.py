@@ -64,6 +64,7 @@ def test_reminder_ends_once_there_is_nothing_to_renew(tmp_path: Path) -> None:
         assert await list_after(pair, 100) == {used}
         await create_grant(pair, fields=("born",))  # these two cover less
         await create_grant(pair, modes=("lookup",))
+        await create_grant(pair, description="another service")  # the node would not choose it
         assert await list_after(pair, 100) == {used}
         successor = await create_grant(pair)
         assert await list_after(pair, 0) == await list_after(pair, 100) == set()

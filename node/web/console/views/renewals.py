@@ -11,9 +11,9 @@ from contracts.catalogue import get_dataset
 from contracts.consortium import find_inactive_department_refusal
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
-from contracts.state import receipts_list
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import GrantCache
+from node.web.handlers.grant_dates import find_last_use_ms
 
 GRANT_WARNING_MS = 30 * DAY_MS
 """A grant is listed as expiring this long before its end."""
@@ -23,6 +23,10 @@ IN_USE_MS = 100 * DAY_MS
 
 RENEWAL_DAYS_MAX = 3_650
 """The most that `concordat grant amend --days` accepts."""
+
+
+type _Name = tuple[str, str, str]
+"""The dataset, purpose and description, by which a request names a provider's grant."""
 
 
 class _Access(NamedTuple):
@@ -52,19 +56,19 @@ def list_grants_to_renew(
     ending = grants.ending(view, consumer, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS)
 
     @cache
-    def group_approved(provider: str) -> dict[tuple[str, str], dict[_Access, list[Grant]]]:
+    def group_approved(provider: str) -> dict[_Name, dict[_Access, list[Grant]]]:
         return _group_by_access(grants.between(view, consumer, provider, now_ms=now_ms))
 
     @cache
-    def list_covering(provider: str, dataset: str, purpose: str, access: _Access) -> list[Grant]:
-        groups = group_approved(provider).get((dataset, purpose), {})
+    def list_covering(provider: str, name: _Name, access: _Access) -> list[Grant]:
+        groups = group_approved(provider).get(name, {})
         covering = [grant for key in groups if key.covers(access) for grant in groups[key]]
         return sorted(covering, key=lambda grant: -grant.request.valid_until_ms)
 
     def is_replaced(terms: GrantRequest) -> bool:
         """Return True if another grant lets the same applications read the same data afterwards."""
         end_ms = max(terms.valid_until_ms, now_ms)
-        covering = list_covering(terms.provider, terms.dataset, terms.purpose, _get_access(terms))
+        covering = list_covering(terms.provider, _get_name(terms), _get_access(terms))
         return any(
             find_grant_usability_refusal(view, other, time_ms=end_ms) is None
             for other in takewhile(lambda other: end_ms < other.request.valid_until_ms, covering)
@@ -101,10 +105,12 @@ def _is_renewable(view: LedgerView, grant: Grant) -> bool:
 
 
 def _was_in_use(view: LedgerView, grant: Grant) -> bool:
-    return any(
-        view.read_block_header(record.height).time_ms > grant.request.valid_until_ms - IN_USE_MS
-        for record in view.listed_records(receipts_list(grant.grant_id)).latest(1)
-    )
+    last_ms = find_last_use_ms(view, grant)
+    return last_ms is not None and last_ms > grant.request.valid_until_ms - IN_USE_MS
+
+
+def _get_name(terms: GrantRequest) -> _Name:
+    return terms.dataset, terms.purpose, terms.description
 
 
 def _get_access(terms: GrantRequest) -> _Access:
@@ -112,11 +118,11 @@ def _get_access(terms: GrantRequest) -> _Access:
     return _Access(*map(frozenset[object], parts))
 
 
-def _group_by_access(grants: Iterable[Grant]) -> dict[tuple[str, str], dict[_Access, list[Grant]]]:
-    """Group grants by dataset and purpose, and then by access, to compare each access only once."""
-    groups: dict[tuple[str, str], dict[_Access, list[Grant]]] = {}
+def _group_by_access(grants: Iterable[Grant]) -> dict[_Name, dict[_Access, list[Grant]]]:
+    """Group grants by name, and then by access, to compare each access only once."""
+    groups: dict[_Name, dict[_Access, list[Grant]]] = {}
     for grant in grants:
         if grant.emergency is None:
-            by_access = groups.setdefault((grant.request.dataset, grant.request.purpose), {})
+            by_access = groups.setdefault(_get_name(grant.request), {})
             by_access.setdefault(_get_access(grant.request), []).append(grant)
     return groups
