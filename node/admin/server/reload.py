@@ -7,7 +7,7 @@ same files load successfully, so renewing the certificate does not clear a confi
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -18,7 +18,7 @@ from node.admin.server.setup import validate_setup
 from node.admin.server.source_monitor import SourceMonitor
 from node.alarms import Alarm
 from node.config import Config, apply_reloadable, load_config, load_hosted_config
-from node.gateway.sources.base import SourceRegistry
+from node.gateway.sources.base import Source, SourceRegistry
 from node.gateway.sources.config import load_sources
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
@@ -115,11 +115,15 @@ class _Reloader:
         ):
             department.tokens.path = department_config.base / department_config.node.tokens
             self._retire(department.sources.replace_all(sources))
+        await in_thread(self._department.sources.databases.reconnect)  # for a planned switchover
         node.alarms.clear("reload-failed", about=CERTIFICATE)
         log.info("configuration reloaded", needs_restart=needs_restart)
 
     async def reload_sources(self, department: DepartmentContext) -> None:
         """Apply one department's `[sources]` if they have changed, and no other setting.
+
+        Unchanged sources stay as they are. Otherwise each table that is published would have all
+        earlier ones checked and scanned again.
 
         Raises:
             NodeError: The configuration is invalid, so the previous sources remain.
@@ -132,7 +136,14 @@ class _Reloader:
                 loaded = await in_thread(load_config, node.config.file)
             if loaded.sources == department.config.sources:
                 return
-            sources = await self._load_sources(loaded)
+            previous = department.config.sources if loaded.base == department.config.base else {}
+            unchanged = {
+                source.name: source
+                for _, source in department.sources
+                if source.name in previous
+                and previous[source.name] == loaded.sources.get(source.name)
+            }
+            sources = await self._load_sources(loaded, unchanged)
             config = replace(department.config, sources=loaded.sources)
             if department.is_hosted:
                 department.hosted_config = config
@@ -141,10 +152,17 @@ class _Reloader:
             self._retire(department.sources.replace_all(sources))
             log.info("sources reloaded", sources_of=department.name)
 
-    async def _load_sources(self, config: Config) -> SourceRegistry:
-        outgoing = self._department.shared.outgoing
+    async def _load_sources(
+        self, config: Config, unchanged: Mapping[str, Source] | None = None
+    ) -> SourceRegistry:
         return await in_thread(
-            load_sources, config.sources, config.base, file=config.file, outgoing=outgoing
+            load_sources,
+            config.sources,
+            config.base,
+            file=config.file,
+            outgoing=self._department.shared.outgoing,
+            databases=self._department.sources.databases,
+            unchanged=unchanged,
         )
 
     def _retire(self, sources: SourceRegistry) -> None:

@@ -26,6 +26,7 @@ from node.gateway.exchange.wiring import (
 from node.gateway.policies.wiring import set_up_auto_approval
 from node.gateway.sources.base import SourceRegistry
 from node.gateway.sources.config import load_sources
+from node.gateway.sources.drivers.sharing import Databases
 from node.outbound.http import Outgoing
 from node.privacy.access_logs.wiring import set_up_access_logs
 from node.privacy.consent.wiring import set_up_consent
@@ -73,9 +74,10 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         witness_client=set_up_witnesses(lifecycle),
         usage_stats=set_up_statistics(lifecycle),
     )
-    owner = _set_up_department(lifecycle, shared, hosted_config=None)
+    set_up_department = partial(_set_up_department, lifecycle, shared, Databases())
+    owner = set_up_department(hosted_config=None)
     owner.hosted_departments = tuple(
-        _set_up_department(lifecycle, shared, hosted_config=load_hosted_config(config, name))
+        set_up_department(hosted_config=load_hosted_config(config, name))
         for name in config.hosted_departments
     )
     shared.health.list_hosted_configs = lambda: [each.config for each in owner.hosted_departments]
@@ -88,7 +90,11 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
 
 
 def _set_up_department(
-    lifecycle: Lifecycle, shared: SharedComponents, *, hosted_config: Config | None
+    lifecycle: Lifecycle,
+    shared: SharedComponents,
+    databases: Databases,
+    *,
+    hosted_config: Config | None,
 ) -> DepartmentContext:
     """Set up a hosted department, or the node's own if there is no `hosted_config`."""
     node, issuer_keys = shared.node, shared.issuer_keys
@@ -97,7 +103,7 @@ def _set_up_department(
     identity = node.identity if hosted_config is None else load_identity(keys)
     signer, bulk_signer = _create_signers(node, config, identity)
 
-    sources = _set_up_sources(lifecycle, config, shared.outgoing)
+    sources = _set_up_sources(lifecycle, config, shared.outgoing, databases)
     vault = set_up_vault(lifecycle, config, identity)
     sources.remember_scans(vault.source_scans)
     load_secret = partial(find_sealing_secret, config)
@@ -155,8 +161,16 @@ def _set_up_department(
     return department
 
 
-def _set_up_sources(lifecycle: Lifecycle, config: Config, outgoing: Outgoing) -> SourceRegistry:
-    sources = load_sources(config.sources, config.base, file=config.file, outgoing=outgoing)
+def _set_up_sources(
+    lifecycle: Lifecycle, config: Config, outgoing: Outgoing, databases: Databases
+) -> SourceRegistry:
+    sources = load_sources(
+        config.sources,
+        config.base,
+        file=config.file,
+        outgoing=outgoing,
+        databases=databases,
+    )
     lifecycle.resources.callback(sources.close)
     return sources
 

@@ -30,6 +30,7 @@ from node.gateway.sources.coercion import (
     to_value,
 )
 from node.gateway.sources.digests import LocalFile
+from node.gateway.sources.drivers.sharing import Databases
 from node.gateway.sources.locale_formats import Notation, describe_spoiled_codes
 from node.gateway.sources.similar_cells import build_resemblance_test
 from node.gateway.sources.snapshots import Snapshot, SnapshotColumn
@@ -120,6 +121,12 @@ class SourceNotReached(SourceUnavailable):
 
     This is the only failure of a read that leaves no receipt.
     """
+
+
+class SourceBusy(SourceNotReached):
+    """Other reads kept all the connections that this source may use."""
+
+    operator_remedy = "Find the database's slow tables. If it has none, raise `connections_max`."
 
 
 def translate_upstream_error(
@@ -629,9 +636,16 @@ def find_missing_indexes(source: Source, fields: Iterable[SourceField]) -> dict[
 
 
 class SourceRegistry:
-    """The registry of a node's sources, by dataset name."""
+    """The registry of a node's sources, by dataset name.
 
-    def __init__(self, by_dataset: Mapping[str, Source]) -> None:
+    Attributes:
+        databases: The connection pools of these sources, and of those that will replace them.
+    """
+
+    def __init__(
+        self, by_dataset: Mapping[str, Source], databases: Databases | None = None
+    ) -> None:
+        self.databases = databases or Databases()
         self._by_dataset = dict(by_dataset)
         self._scan_store: ScanStore | None = None
         self._threads = ThreadPoolExecutor(SAMPLE_THREADS, thread_name_prefix="sample")
@@ -666,8 +680,10 @@ class SourceRegistry:
         return iter(sorted(self._by_dataset.items()))
 
     def replace_all(self, others: SourceRegistry) -> SourceRegistry:
-        """Switch to the sources of `others`, and return the previous ones without closing them."""
-        previous = SourceRegistry(self._by_dataset)
+        """Switch to the sources of `others`, and return the replaced ones without closing them."""
+        previous = SourceRegistry(
+            {name: each for name, each in self if others.for_dataset(name) is not each}
+        )
         others.remember_scans(self._scan_store)
         self._by_dataset = dict(others)
         return previous

@@ -13,6 +13,7 @@ it accounts for an eighth of a node's start-up time.
 """
 
 from collections.abc import Mapping
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Annotated, Any, Literal, cast
@@ -23,6 +24,7 @@ from msgspec import Meta
 from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
 from node.gateway.sources.base import CONCURRENCY_MAX, Notations, Source, SourceRegistry
+from node.gateway.sources.drivers.sharing import CONNECTIONS_MIN, Databases
 from node.gateway.sources.file_tables import FileKind
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.http import HttpDeclaration, HttpSource
@@ -84,6 +86,7 @@ class SqlSettings(StoredSettings):
     schema: str | None = None
     password_file: str | None = None
     allow_row_security: bool = False
+    connections_max: Annotated[int, Meta(ge=CONNECTIONS_MIN)] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -165,6 +168,8 @@ def load_sources(
     *,
     file: Path | None = None,
     outgoing: Outgoing | None = None,
+    databases: Databases | None = None,
+    unchanged: Mapping[str, Source] | None = None,
 ) -> SourceRegistry:
     """Create the sources that a configuration declares.
 
@@ -173,26 +178,35 @@ def load_sources(
         base: Directory against which relative paths are resolved.
         file: The configuration file, for error messages.
         outgoing: Proxy and certificate authorities of HTTP sources. By default there are none.
+        databases: The node's connection pools. By default, only these sources share theirs.
+        unchanged: Sources to use instead of creating them again, by source name.
 
     Raises:
         ConfigInvalid: A setting is invalid, or two sources feed the same dataset.
     """
     by_dataset: dict[str, Source] = {}
+    databases = databases or Databases()
     try:
-        for name, table in tables.items():
-            settings = _parse_settings(f"sources.{name}", table)
-            if settings.dataset in by_dataset:
-                raise ConfigInvalid(
-                    f"sources.{name}: the dataset {settings.dataset} already has a source"
-                )
-            source = by_dataset[settings.dataset] = _create_source(name, settings, base, outgoing)
-            source.concurrency_max = settings.concurrency_max or source.concurrency_max
-            source.may_be_empty = isinstance(settings, StoredSettings) and settings.may_be_empty
+        with ExitStack() as created:  # a failed reload must leave nothing in the node's pools
+            for name, table in tables.items():
+                settings = _parse_settings(f"sources.{name}", table)
+                if settings.dataset in by_dataset:
+                    raise ConfigInvalid(
+                        f"sources.{name}: the dataset {settings.dataset} already has a source"
+                    )
+                if unchanged and name in unchanged:
+                    by_dataset[settings.dataset] = unchanged[name]
+                    continue
+                source = _create_source(name, settings, base, outgoing, databases)
+                by_dataset[settings.dataset] = created.enter_context(closing(source))
+                source.concurrency_max = settings.concurrency_max or source.concurrency_max
+                source.may_be_empty = isinstance(settings, StoredSettings) and settings.may_be_empty
+            created.pop_all()
     except ConfigInvalid as error:
         if file is None:
             raise
         raise ConfigInvalid(f"{file}: {error}", remedy=error.remedy) from None
-    return SourceRegistry(by_dataset)
+    return SourceRegistry(by_dataset, databases)
 
 
 def _parse_settings(name: str, value: object) -> SourceSettings | ServiceSettings:
@@ -207,13 +221,17 @@ def _parse_settings(name: str, value: object) -> SourceSettings | ServiceSetting
 
 
 def _create_source(
-    name: str, settings: SourceSettings | ServiceSettings, base: Path, outgoing: Outgoing | None
+    name: str,
+    settings: SourceSettings | ServiceSettings,
+    base: Path,
+    outgoing: Outgoing | None,
+    databases: Databases,
 ) -> Source:
     try:
         if isinstance(settings, ServiceSettings):
             return ServiceSource(name, settings, base=base, outgoing=outgoing)
         if isinstance(settings, SqlSettings):
-            return _sql_source(name, settings, base)
+            return _sql_source(name, settings, base, databases)
         if isinstance(settings, HttpSettings):
             return HttpSource(
                 name,
@@ -252,7 +270,7 @@ def _file_source(name: str, settings: FileSettings, base: Path) -> Source:
     )
 
 
-def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
+def _sql_source(name: str, settings: SqlSettings, base: Path, databases: Databases) -> Source:
     from sqlalchemy.exc import ArgumentError, NoSuchModuleError
 
     from node.gateway.sources.sql import SqlSource
@@ -267,6 +285,9 @@ def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
             password=create_secret_reader(f"sources.{name}", settings.password_file, base),
             allow_row_security=settings.allow_row_security,
             notations=settings.notations,
+            databases=databases,
+            concurrency_max=settings.concurrency_max,
+            connections_max=settings.connections_max,
         )
     except (ArgumentError, NoSuchModuleError) as error:
         raise ConfigInvalid(f"sources.{name}: {error}") from None

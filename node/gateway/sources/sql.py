@@ -18,7 +18,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass, replace
@@ -57,6 +57,7 @@ from node.gateway.sources.base import (
     Notations,
     Row,
     Source,
+    SourceBusy,
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
@@ -68,9 +69,11 @@ from node.gateway.sources.base import (
     required_fields,
 )
 from node.gateway.sources.digests import LocalFile
-from node.gateway.sources.drivers.base import Driver, Password, Select
+from node.gateway.sources.drivers.base import RESPONSE_TIMEOUT_S, Driver, Password, RawRows, Select
+from node.gateway.sources.drivers.limiter import ConnectionsBusy, Workload
 from node.gateway.sources.drivers.oracle import OracleDriver
 from node.gateway.sources.drivers.pool import ConnectionFailed
+from node.gateway.sources.drivers.sharing import DatabaseHandle, Databases
 from node.gateway.sources.drivers.sql_server import SqlServerDriver
 from node.gateway.sources.drivers.sqlite import SqliteDriver
 from node.gateway.sources.snapshots import CsvSnapshot
@@ -144,30 +147,46 @@ class SqlSource(Source):
         password: Callable[[], str] | None = None,
         notations: Notations = NO_NOTATIONS,
         allow_row_security: bool = False,
+        databases: Databases | None = None,
+        concurrency_max: int | None = None,
+        connections_max: int | None = None,
     ) -> None:
-        """Create the engine, without connecting yet.
+        """Join or create the database's connection pool, without connecting yet.
 
         Args:
             columns: Column names by field name, where they differ.
-            password: Returns the current password. It is called for each new connection.
+            password: Returns the current password. It is called for each statement.
             allow_row_security: Whether PostgreSQL's row-level security may hide rows.
+            databases: The pools that this source may share. By default it has its own.
+            connections_max: See `DatabaseHandle`.
 
         Raises:
-            ValueError: The URL does not specify a known database.
+            ValueError: The URL does not specify a known database, or a setting does not apply.
             ImportError: The driver is not installed.
         """
         self.name = name
         parsed_url = _parse_url(url)
-        if password is not None:
-            parsed_url = parsed_url.set(password=password())
-        self._driver = _create_driver(
-            name, parsed_url, password, allow_row_security=allow_row_security
-        )
-        self._dialect, self._engine = self._driver.dialect, self._driver.engine
-        if self._dialect != "sqlite":
-            self.concurrency_max = DATABASE_CONCURRENCY
+        backend = parsed_url.get_backend_name()
+        if allow_row_security and backend != "postgresql":
+            raise ValueError("allow_row_security applies only to PostgreSQL; remove it")
+        if backend != "sqlite":
+            self.concurrency_max = concurrency_max or DATABASE_CONCURRENCY
+        elif connections_max is not None:
+            raise ValueError("connections_max does not apply to SQLite; remove it")
         else:
             self.local_file = LocalFile(Path(parsed_url.database or ""), table)
+        self._database = DatabaseHandle(
+            databases or Databases(),
+            parsed_url.render_as_string(hide_password=False),
+            password,
+            partial(_create_driver, parsed_url),
+            concurrency_max=self.concurrency_max,
+            connections_max=connections_max,
+        )
+        self._allow_row_security = allow_row_security
+        self._create_select = partial(Select, source=name, allow_row_security=allow_row_security)
+        self._checked_s = time.monotonic()
+        self._dialect, self._engine = self._driver.dialect, self._driver.engine
         self._driver_error: type[Exception] = self._engine.dialect.loaded_dbapi.Error
         self._table_name = table
         self._schema = schema or self._driver.default_schema
@@ -181,6 +200,10 @@ class SqlSource(Source):
         self._table: Table | None = None
         self._reflection_failure: SourceUnavailable | None = None
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
+
+    @property
+    def _driver(self) -> Driver:
+        return self._database.driver
 
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Read the schema unless it is cached, so that a missing table uses up no grant."""
@@ -230,7 +253,9 @@ class SqlSource(Source):
             order = tuple(required) if limit or is_in_order else ()
             if self._dialect == "sqlite":  # it may ignore the order of a subquery without a limit
                 limit = limit or UNLIMITED
-        read = partial(self._read, table, predicates, limit, order=order)
+        workload = _classify(query, order)
+        read = partial(self._read, table, predicates, limit, order=order, workload=workload)
+        read_again = partial(read, workload="sample")  # an export must not wait for its own end
         with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
             rows = raw
             if query.sorted_rows_max and query.limit:
@@ -254,7 +279,7 @@ class SqlSource(Source):
                 collated=collated,
                 row_limit=limit,
                 key=lambda row: _describe_by_key(
-                    row, names, primary_key, read, deadline_s=deadline_s
+                    row, names, primary_key, read_again, deadline_s=deadline_s
                 ),
             )
 
@@ -315,8 +340,12 @@ class SqlSource(Source):
     def check_access(self) -> None:
         """Check that the database admits a new connection, and has the table and its columns."""
         if self._dialect != "sqlite":
-            with self._translate_errors():
-                self._driver.pool.renew()
+            self._database.refresh()
+            try:
+                with self._translate_errors():
+                    self._driver.pool.renew(since_s=self._checked_s)
+            finally:
+                self._checked_s = time.monotonic()
         available = [column.name for column in self.describe()]
         self._fetch_value(self._select_nothing())
         for name in self._columns.values():
@@ -387,8 +416,8 @@ class SqlSource(Source):
         return self._explain_lookup(Condition(field, "=", rarest))
 
     def close(self) -> None:
-        """Close all connections."""
-        self._driver.close()
+        """Close the connections, unless other sources share them."""
+        self._database.close()
 
     def _recall_scan(self, field: SourceField, timeout_s: float) -> None:
         """Use a field's latest scan. Without one, short resident numbers could not be read."""
@@ -418,8 +447,7 @@ class SqlSource(Source):
         """Return the first value of a statement without parameters, or None if it has no row."""
         text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
         parameters: object = () if self._engine.dialect.positional else {}
-        probe = Select(text, parameters, PROBE_TIMEOUT_S)
-        with self._translate_errors(), self._driver.execute(probe) as rows:
+        with self._execute(self._create_select(text, parameters, PROBE_TIMEOUT_S), "probe") as rows:
             return next((row[0] for row in rows), None)
 
     def _get_table(self, *, refresh: bool = False) -> Table:
@@ -440,7 +468,7 @@ class SqlSource(Source):
 
     def _reflect_table(self) -> Table:
         try:
-            with self._translate_errors(reads_rows=False), self._driver.connect() as connection:
+            with self._connect() as connection:
                 return sql_columns.reflect_table(
                     self.name, self._dialect, connection, self._table_name, self._schema
                 )
@@ -552,7 +580,7 @@ class SqlSource(Source):
                 "identifiers as text or integers."
             )
         select = self._bind(table, (column,), predicates, None, PROBE_TIMEOUT_S)
-        with self._translate_errors(reads_rows=False), self._driver.connect() as connection:
+        with self._connect() as connection:
             advisor = indexes.IndexAdvisor(
                 connection, self._dialect, self._table_name, self._schema
             )
@@ -599,13 +627,14 @@ class SqlSource(Source):
         subjects: _Subjects = None,
         *,
         order: _Order,
+        workload: Workload,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide these columns of the rows that satisfy the predicates, and a search's depth."""
         select = self._bind(table, names, predicates, limit, timeout_s, subjects, order=order)
         kinds = [table.kinds[name] for name in names]
         if isinstance(order, tuple):
             kinds.append("integer")
-        with self._translate_errors(), self._driver.execute(select) as rows:
+        with self._execute(select, workload) as rows:
             if subjects is not None:
                 rows = sql_emptiness.check_rows(self.name, self._dialect, rows)
             yield sql_columns.correct_values(rows, self._dialect, kinds)
@@ -616,13 +645,41 @@ class SqlSource(Source):
     ) -> Iterator[Iterable[Sequence[Any]]]:
         statement = self._compile(select)
         parameters = statement.bind([], limit)
-        bound = Select(statement.text, parameters, SCAN_TIMEOUT_S, table.is_computed)
-        with self._translate_errors(), self._driver.execute(bound) as rows:
+        bound = self._create_select(
+            statement.text, parameters, SCAN_TIMEOUT_S, is_computed=table.is_computed
+        )
+        with self._execute(bound, "scan" if limit is None else "sample") as rows:
             yield rows
 
     def _copy(self, select: Select) -> Generator[bytes]:
-        with self._translate_errors():
+        with self._translate_errors(), self._slot("export", select.timeout_s, select.cancelled):
             yield from self._driver.copy(select)
+
+    @contextmanager
+    def _execute(self, select: Select, workload: Workload) -> Iterator[RawRows]:
+        with (
+            self._translate_errors(),
+            self._slot(workload, select.timeout_s, select.cancelled),
+            self._driver.execute(select) as rows,
+        ):
+            yield rows
+
+    @contextmanager
+    def _connect(self) -> Iterator[sqlalchemy.Connection]:
+        """Provide a connection for statements that read no rows of the table."""
+        with (
+            self._translate_errors(reads_rows=False),
+            self._slot("schema", RESPONSE_TIMEOUT_S),
+            self._driver.connect(allow_row_security=self._allow_row_security) as connection,
+        ):
+            yield connection
+
+    def _slot(
+        self, workload: Workload, timeout_s: float, cancelled: threading.Event | None = None
+    ) -> AbstractContextManager[None]:
+        if self._dialect == "sqlite":  # there is no server whose connections could run out
+            return nullcontext()
+        return self._database.slot(workload, timeout_s, cancelled)
 
     def _bind(
         self,
@@ -640,13 +697,13 @@ class SqlSource(Source):
         statement = get_statement(
             table, names, predicates, subjects, is_limited=limit is not None, order=order
         )
-        return Select(
+        return self._create_select(
             statement.text,
             statement.bind([] if has_literals else predicates, limit),
             timeout_s,
-            table.is_computed,
-            _CANCELLED.get(),
-            statement.locking_text,
+            is_computed=table.is_computed,
+            cancelled=_CANCELLED.get(),
+            locking_text=statement.locking_text,
         )
 
     def _get_statement(
@@ -731,6 +788,9 @@ class SqlSource(Source):
         """Convert the database's errors to SourceUnavailable and SourceDataError."""
         try:
             yield
+        except ConnectionsBusy:
+            detail = "the node's connections to the database are all in use"
+            raise SourceBusy(f"{self.name}: {detail}", public_detail=detail) from None
         except (ConnectionFailed, exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
             raise sql_errors.translate_error(self.name, error, is_reached=reads_rows) from None
@@ -762,6 +822,14 @@ def _try_without_test[Item](
         raise SourceUnavailable(str(error), cause=error.cause) from None
 
 
+def _classify(query: Query, order: _Order) -> Workload:
+    """Tell lookups from searches, so that a table's slow searches do not delay its lookups."""
+    if order == "export" and _CANCELLED.get() is not None:
+        return "export"
+    has_key = any(each.operator == "=" for each in query.conditions if each not in query.row_filter)
+    return "lookup" if has_key or naming_conditions(query) else "search"
+
+
 def _parse_first_row(chunk: bytes, *, width: int) -> Sequence[str]:
     """Return the first row in a chunk of COPY, or blanks if it has a cell too long to parse."""
     with suppress(csv.Error):
@@ -782,21 +850,17 @@ def _parse_url(text: str) -> sqlalchemy.URL:
     raise ValueError("the URL needs one host and a numeric port; only PostgreSQL takes several")
 
 
-def _create_driver(
-    source: str, url: sqlalchemy.URL, password: Password, *, allow_row_security: bool
-) -> Driver:
+def _create_driver(url: sqlalchemy.URL, password: Password) -> Driver:
     """Create the driver for a URL. Only that database's library is imported."""
     backend = url.get_backend_name()
     if backend == "postgresql":
         from node.gateway.sources.drivers.postgresql import PostgresqlDriver
 
-        return PostgresqlDriver(url, password, source=source, allow_row_security=allow_row_security)
-    if allow_row_security:
-        raise ValueError("allow_row_security applies only to PostgreSQL; remove it")
+        return PostgresqlDriver(url, password)
     if backend in ("mysql", "mariadb"):
         from node.gateway.sources.drivers.mariadb import MariadbDriver
 
-        return MariadbDriver(url, password, source=source)
+        return MariadbDriver(url, password)
     if backend == "sqlite":
         return SqliteDriver(url)
     others: dict[str, type[Driver]] = {"oracle": OracleDriver, "mssql": SqlServerDriver}

@@ -7,7 +7,7 @@ from typing import ClassVar, Literal
 from contracts.catalogue import ReceiptMode
 from node.gateway.exchange.provider.bulkhead import Workload
 from node.gateway.exchange.spool import SpooledResult
-from node.gateway.sources.base import Source, SourceUnavailable
+from node.gateway.sources.base import Source, SourceBusy, SourceUnavailable
 from node.replication.peers.rpc import RpcError
 
 Interruption = Literal["disconnect", "close", "stop", "grant-change"]
@@ -65,6 +65,8 @@ class Adapter(ABC):
 
     def describe_failure(self, error: SourceUnavailable, *, is_reached: bool) -> RpcError:
         """Tell the consumer why the source failed. Its own message can name hosts and data."""
+        if isinstance(error, SourceBusy) and not is_reached:
+            return RpcError("source-overloaded", error.public_detail)
         match error.cause:
             case "timeout":
                 return RpcError("source-timeout", error.public_detail or self._describe_timeout())

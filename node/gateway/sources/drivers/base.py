@@ -8,6 +8,7 @@ from typing import Any
 
 import sqlalchemy
 
+from node.gateway.sources.drivers.limiter import CANCEL_POLL_S, ConnectionsBusy
 from node.gateway.sources.drivers.pool import ConnectionFailed, ConnectionPool
 
 CONNECT_TIMEOUT_S = 2
@@ -25,9 +26,6 @@ LOCK_TIMEOUT_RATIO = 0.9
 TIMEOUT_MS_MAX = 2**31 - 1
 """The largest timeout that PostgreSQL and the libraries accept."""
 
-CANCEL_POLL_S = 0.1
-"""Interval at which a running statement is checked for cancellation, in seconds."""
-
 RawRows = Iterable[Sequence[Any]]
 Password = Callable[[], str] | None
 
@@ -41,6 +39,8 @@ class Select:
         is_computed: See `sql_columns.Table`.
         cancelled: Interrupts the statement when it is set.
         locking_text: A simpler statement that takes the same locks, without parameters.
+        source: The source's name, for error messages.
+        allow_row_security: See `Driver.connect`.
     """
 
     text: str
@@ -49,10 +49,12 @@ class Select:
     is_computed: bool = False
     cancelled: threading.Event | None = None
     locking_text: str | None = None
+    source: str = ""
+    allow_row_security: bool = False
 
 
 class Driver:
-    """Runs statements on one database.
+    """Runs statements on one database. Sources share it, so it has none of their settings.
 
     Attributes:
         dialect: The name by which `sql_statements` knows the database.
@@ -92,8 +94,15 @@ class Driver:
         _refresh_password_on_connect(password, self.engine)
 
     @contextmanager
-    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
-        """Provide a pooled connection. Raises ConnectionFailed."""
+    def connect(
+        self, timeout_s: float = RESPONSE_TIMEOUT_S, *, allow_row_security: bool = False
+    ) -> Iterator[sqlalchemy.Connection]:
+        """Provide a pooled connection. Raises ConnectionFailed or ConnectionsBusy.
+
+        Args:
+            allow_row_security: Whether PostgreSQL's policies may hide rows. Otherwise a statement
+                fails if a policy applies to any table that it reads, also through views.
+        """
         with self.pool.connect(timeout_s) as connection:
             self._set_response_timeout(get_native(connection), RESPONSE_TIMEOUT_S + 1.0)
             yield connection
@@ -130,18 +139,21 @@ class Driver:
     @contextmanager
     def _connect(self, select: Select) -> Iterator[sqlalchemy.Connection]:
         """Provide a pooled connection, and interrupt it if the statement is cancelled."""
-        with self.connect(select.timeout_s) as connection:
+        with self.connect(
+            select.timeout_s, allow_row_security=select.allow_row_security
+        ) as connection:
             cancelled, native = select.cancelled, get_native(connection)
             if cancelled is None:
                 yield connection
                 return
             finished = threading.Event()
+            errors = ConnectionFailed, ConnectionsBusy, self.engine.dialect.loaded_dbapi.Error
 
             def watch() -> None:
                 # An interrupt is lost if it arrives between two statements, so it is repeated.
                 while not finished.wait(CANCEL_POLL_S):
                     if cancelled.is_set():
-                        with suppress(ConnectionFailed, self.engine.dialect.loaded_dbapi.Error):
+                        with suppress(*errors):
                             self._interrupt(native)
 
             watcher = threading.Thread(target=watch, name="sql-cancel", daemon=True)
@@ -177,7 +189,10 @@ def _refresh_password_on_connect(password: Password, engine: sqlalchemy.Engine) 
     if password is None:
         return
 
-    def set_password(_: object, __: object, ___: object, options: dict[str, Any]) -> None:
-        options.update(dict.fromkeys({"password", "passwd"} & options.keys(), password()))
+    def set_password(dialect: Any, _: object, arguments: Any, options: dict[str, Any]) -> None:
+        current = password()
+        # ODBC libraries take the password as a part of a connection string.
+        arguments[:], keywords = dialect.create_connect_args(engine.url.set(password=current))
+        options.update(dict.fromkeys({"password", "passwd"} & {*options, *keywords}, current))
 
     sqlalchemy.event.listen(engine, "do_connect", set_password)

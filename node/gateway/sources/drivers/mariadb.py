@@ -17,7 +17,6 @@ from pymysql.err import MySQLError, OperationalError
 
 from node.gateway.sources.base import SourceDataError
 from node.gateway.sources.drivers.base import (
-    CANCEL_POLL_S,
     LOCK_TIMEOUT_RATIO,
     RESPONSE_TIMEOUT_S,
     Driver,
@@ -27,6 +26,7 @@ from node.gateway.sources.drivers.base import (
     get_connect_timeout_s,
     get_native,
 )
+from node.gateway.sources.drivers.limiter import CANCEL_POLL_S
 
 UNREAD_ROWS_MAX = 100
 """Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
@@ -58,8 +58,8 @@ _STRING_TYPES = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TY
 class MariadbDriver(Driver):
     """A MariaDB or MySQL database."""
 
-    def __init__(self, url: sqlalchemy.URL, password: Password = None, *, source: str) -> None:
-        """Create the engine. `source` is the source's name, for error messages."""
+    def __init__(self, url: sqlalchemy.URL, password: Password = None) -> None:
+        """Create the engine."""
         connect_timeout_s = get_connect_timeout_s(url)
         super().__init__(
             url.set(drivername="mysql+pymysql"),
@@ -76,7 +76,6 @@ class MariadbDriver(Driver):
             paramstyle="pyformat",
         )
         sqlalchemy.event.listen(self.engine, "do_connect", _connect)
-        self._source = source
 
     @contextmanager
     def execute(self, select: Select) -> Iterator[RawRows]:
@@ -102,7 +101,7 @@ class MariadbDriver(Driver):
                 if _has_unread_rows(cursor):
                     _abandon(cursor, connection)
             if not connection.invalidated and cursor.warning_count:
-                self._check_warnings(cursor)
+                self._check_warnings(select.source, cursor)
 
     def _skip_rows(self, cursor: Any, *, to_end: bool) -> None:
         """Read a few unwanted rows to keep the connection, or all if it could not be replaced."""
@@ -111,7 +110,7 @@ class MariadbDriver(Driver):
                 return
             cursor.fetchone()
 
-    def _check_warnings(self, cursor: Any) -> None:
+    def _check_warnings(self, source: str, cursor: Any) -> None:
         """Raise an error unless all warnings are harmless. It omits their text, which has data."""
         total = cursor.warning_count
         cursor.execute(f"SHOW WARNINGS LIMIT {total}")
@@ -125,7 +124,7 @@ class MariadbDriver(Driver):
             return
         code = f" {codes[0]}" if codes else "s"
         raise SourceDataError(
-            f"{self._source}: the database gave warning{code}, so the result may be incomplete or "
+            f"{source}: the database gave warning{code}, so the result may be incomplete or "
             "altered; select from the table as the node's user, run SHOW WARNINGS and fix the cause"
         )
 

@@ -6,11 +6,12 @@
 3. After a slow failure, a circuit breaker lets no caller wait for the next attempt, so that its
    deadline is left for the provider's other node. Attempts continue in the background.
 4. Unused connections are closed, except one, which is pinged so that firewalls remember it.
-
-The pool has no limit of its own, because the source's bulkhead bounds its callers.
+5. Open connections and attempts together never exceed the limit. `limiter` admits the callers.
 """
 
+import math
 import re
+import sys
 import threading
 import time
 from bisect import insort
@@ -20,6 +21,7 @@ from dataclasses import dataclass
 
 import sqlalchemy
 
+from node.gateway.sources.drivers.limiter import ConnectionsBusy
 from node.system.threads import DelayedCall
 
 IDLE_S_MAX = 20.0
@@ -33,6 +35,9 @@ RETRY_INTERVAL_S = 1.0
 
 BUSY_WAIT_S_MAX = 4.0
 """The longest wait for a busy connection when no other can be opened."""
+
+RENEWAL_TTL_S = 10.0
+"""How long other sources take the result of `renew` instead of logging in themselves."""
 
 POLL_S = 0.1
 """Interval at which a waiting caller checks its deadlines."""
@@ -60,7 +65,7 @@ class _Entry:
 
 
 class ConnectionPool:
-    """The connections of one source. Thread-safe.
+    """The connections of one database. Thread-safe.
 
     Args:
         engine: Opens connections, and must not pool them.
@@ -70,6 +75,7 @@ class ConnectionPool:
 
     Attributes:
         failure: The error of the latest attempt to connect, or None if it succeeded.
+        limit: The most connections. After it is lowered, others are closed as they are returned.
     """
 
     def __init__(
@@ -83,7 +89,10 @@ class ConnectionPool:
         self._waiters: list[int] = []
         self._open = self._attempts = 0
         self.failure: Exception | None = None
+        self.limit = sys.maxsize
         self._failed_s = 0.0
+        self._renewed_s = self._recycled_s = -math.inf
+        self._renew_lock = threading.Lock()
         self._is_breaker_open = self._is_closed = False
         self._next_sweep = DelayedCall(self._sweep, delay_s=IDLE_S_MAX)
 
@@ -91,10 +100,14 @@ class ConnectionPool:
     def connect(
         self, timeout_s: float, *, ping: _Operation | None = None
     ) -> Iterator[sqlalchemy.Connection]:
-        """Provide a working connection, and roll it back afterwards. Raises ConnectionFailed.
+        """Provide a working connection, and roll it back afterwards.
 
         Args:
             ping: Replaces the pool's ping, which only a connection that has been idle gets.
+
+        Raises:
+            ConnectionFailed: No connection could be opened.
+            ConnectionsBusy: The pool stayed at its limit.
         """
         started_s = time.monotonic()
         while True:
@@ -109,19 +122,45 @@ class ConnectionPool:
             if self._run_or_discard(entry, _roll_back):
                 self._return(entry)
 
-    def renew(self) -> None:
-        """Open a connection, which replaces the oldest idle one. Raises ConnectionFailed."""
-        with self._changed:
-            self._attempts += 1
-        if (error := self._run_attempt()) is not None:
+    def renew(self, *, since_s: float = math.inf) -> None:
+        """Open a connection, which replaces the oldest idle one. Raises ConnectionFailed.
+
+        Args:
+            since_s: A recent renewal after this monotonic time is not repeated, so that checking a
+                hundred tables takes one login, and one wrong password cannot lock the account.
+        """
+        with self._renew_lock:
+            if self._renewed_s > max(since_s, time.monotonic() - RENEWAL_TTL_S):
+                error = self.failure
+            else:
+                error = self._replace_oldest()
+                self._renewed_s = time.monotonic()
+        if error is not None:
             raise ConnectionFailed(error)
-        self._close_idle(lambda idle: idle[:1] if len(idle) > 1 else [])
+
+    def recycle(self) -> None:
+        """Use only new connections from now on, which may lead to another server."""
+        self._recycled_s = time.monotonic()
+        self._close_idle(list)
 
     def close(self) -> None:
         """Close the idle connections now, and the others when they are returned."""
         self._is_closed = True
         self._next_sweep.cancel()
         self._close_idle(list)
+
+    def _replace_oldest(self) -> Exception | None:
+        self._close_idle(lambda idle: idle[:1] if self._is_full() else [])
+        with self._changed:
+            if self._is_full():
+                return self.failure
+            self._attempts += 1
+        if (error := self._run_attempt()) is None:
+            self._close_idle(lambda idle: idle[:1] if len(idle) > 1 else [])
+        return error
+
+    def _is_full(self) -> bool:
+        return self._open + self._attempts >= self.limit
 
     def _take(self, *, busy_until_s: float) -> _Entry:
         started_s, caller = time.monotonic(), threading.get_ident()
@@ -143,12 +182,16 @@ class ConnectionPool:
         if is_overdue and self._attempts and not self._is_breaker_open:
             self.failure = TimeoutError("connections to the database time out")
             self._is_breaker_open = True
+        if self.failure is None and self._open >= self.limit and now_s >= busy_until_s:
+            raise ConnectionsBusy
         if self.failure is None or (self._open and now_s < busy_until_s):
             return
         if self._open or self._is_breaker_open or self._failed_s > started_s:
             raise ConnectionFailed(self.failure)
 
     def _needs_attempt(self) -> bool:
+        if self._is_full():
+            return False
         if not self._open:
             return not self._attempts
         if self.failure is not None:
@@ -195,7 +238,8 @@ class ConnectionPool:
 
     def _return(self, entry: _Entry) -> None:
         with self._changed:
-            if self._is_closed and len(self._idle) >= len(self._waiters):
+            is_unwanted = self._is_closed and len(self._idle) >= len(self._waiters)
+            if is_unwanted or self._open > self.limit or entry.opened_s < self._recycled_s:
                 self._discard(entry)
                 return
             entry.returned_s = time.monotonic()

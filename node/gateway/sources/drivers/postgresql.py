@@ -29,7 +29,6 @@ from psycopg.types.string import TextLoader
 
 from node.gateway.sources.base import SourceDataError, fetch_pages
 from node.gateway.sources.drivers.base import (
-    CANCEL_POLL_S,
     LOCK_TIMEOUT_RATIO,
     PING_TIMEOUT_S,
     RESPONSE_TIMEOUT_S,
@@ -41,6 +40,7 @@ from node.gateway.sources.drivers.base import (
     get_connect_timeout_s,
     get_native,
 )
+from node.gateway.sources.drivers.limiter import CANCEL_POLL_S
 from node.gateway.sources.drivers.pool import SLOW_FAILURE_S
 
 COPY_CHUNK_BYTES = 256 * 1024
@@ -93,21 +93,8 @@ class PostgresqlDriver(Driver):
     default_schema = "public"
     can_copy = True
 
-    def __init__(
-        self,
-        url: sqlalchemy.URL,
-        password: Password = None,
-        *,
-        source: str,
-        allow_row_security: bool = False,
-    ) -> None:
-        """Create the engine.
-
-        Args:
-            source: The source's name, for error messages.
-            allow_row_security: Whether policies may hide rows. Otherwise a statement fails if a
-                policy applies to any table that it reads, also through views.
-        """
+    def __init__(self, url: sqlalchemy.URL, password: Password = None) -> None:
+        """Create the engine."""
         url = url.set(drivername="postgresql+psycopg")
         options = {
             "connect_timeout": get_connect_timeout_s(url),
@@ -128,14 +115,15 @@ class PostgresqlDriver(Driver):
         sqlalchemy.event.listen(self.engine, "do_connect", self._open_connection)
         sqlalchemy.event.listen(self.engine, "connect", _register_text_loaders)
         self._silent_until_s: dict[str, float] = {}
-        self._source = source
-        self._settings = {**_SETTINGS, "row_security": "on" if allow_row_security else "off"}
 
     @contextmanager
-    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
+    def connect(
+        self, timeout_s: float = RESPONSE_TIMEOUT_S, *, allow_row_security: bool = False
+    ) -> Iterator[sqlalchemy.Connection]:
         """Provide a connection in a read-only transaction, with a timeout for each statement."""
         timeout_ms = min(max(1, int(timeout_s * 1000)), TIMEOUT_MS_MAX)
-        settings = {**self._settings, "statement_timeout": timeout_ms}
+        settings = {**_SETTINGS, "statement_timeout": timeout_ms}
+        settings["row_security"] = "on" if allow_row_security else "off"
         settings["lock_timeout"] = int(LOCK_TIMEOUT_RATIO * timeout_ms)
         begin = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY"
         begin += "".join(f"; SET LOCAL {name} = {value}" for name, value in settings.items())
@@ -201,7 +189,7 @@ class PostgresqlDriver(Driver):
                 native.remove_notice_handler(on_notice)
         if warning_codes:  # the message is omitted, because it may quote data
             raise SourceDataError(
-                f"{self._source}: the database gave warning {min(warning_codes)}, so the result "
+                f"{select.source}: the database gave warning {min(warning_codes)}, so the result "
                 "may be incomplete or altered; find the cause in the database's log"
             )
 

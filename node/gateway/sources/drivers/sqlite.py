@@ -54,7 +54,9 @@ class SqliteDriver(Driver):
         self._close_idle = DelayedCall(self.engine.pool.dispose, delay_s=IDLE_S_MAX)
 
     @contextmanager
-    def connect(self, timeout_s: float = RESPONSE_TIMEOUT_S) -> Iterator[sqlalchemy.Connection]:
+    def connect(
+        self, timeout_s: float = RESPONSE_TIMEOUT_S, *, allow_row_security: bool = False
+    ) -> Iterator[sqlalchemy.Connection]:
         """Bypass `pool`, which would keep a replaced file open."""
         try:
             connection = self.engine.connect()

@@ -465,7 +465,7 @@ def test_error_is_reported_whenever_it_arrives_in_the_pipeline(
     postgresql: Database, caplog: pytest.LogCaptureFixture
 ) -> None:
     """An error aborts the statements after it, some of which may not have been sent yet."""
-    driver = PostgresqlDriver(sqlalchemy.make_url(postgresql.url), source="s")
+    driver = PostgresqlDriver(sqlalchemy.make_url(postgresql.url))
 
     def find_sqlstate(select: Select) -> str | None:
         with pytest.raises(psycopg.Error) as found, driver.execute(select) as rows:

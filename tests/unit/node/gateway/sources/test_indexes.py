@@ -105,8 +105,8 @@ class Register:
         observe = trace if self.kind == "sqlite" else count_rows
 
         @contextmanager
-        def connect_observed(*arguments: float) -> Iterator[sqlalchemy.Connection]:
-            with connect(*arguments) as connection:
+        def connect_observed(*arguments: float, **options: bool) -> Iterator[sqlalchemy.Connection]:
+            with connect(*arguments, **options) as connection:
                 observe(connection.connection.driver_connection)
                 yield connection
                 observe(connection.connection.driver_connection)

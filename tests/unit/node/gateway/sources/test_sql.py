@@ -488,7 +488,7 @@ def test_rotated_password_is_used_for_next_connection(
 
     passwords = iter(("new", "newer"))
     address = make_url(f"{kind}://gateway:old@127.0.0.1/registry")
-    engine = _create_driver("d", address, passwords.__next__, allow_row_security=False).engine
+    engine = _create_driver(address, passwords.__next__).engine
     monkeypatch.setattr(postgresql.TimeoutConnection, "connect", connect)
     monkeypatch.setattr(engine.dialect, "connect", connect)
     for _ in range(2):

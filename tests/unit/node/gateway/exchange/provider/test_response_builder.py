@@ -23,6 +23,7 @@ from node.errors import Unavailable
 from node.gateway.sources.base import (
     Row,
     Source,
+    SourceBusy,
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
@@ -304,6 +305,28 @@ def test_failed_check_does_not_reveal_a_missing_consent(
     monkeypatch.setattr(pipeline._builder._consents, "find_active", AsyncMock(return_value=None))
     with pipeline.session(Mock(check_query=Mock(side_effect=SourceNotReached("down")))) as session:
         assert error_code(session.request(["person"], QUERIES["lookup"])) == "source-unavailable"
+
+
+@pytest.mark.parametrize(
+    ("has_consent", "expected"),
+    [(False, ("source-overloaded", None)), (True, ("source-interrupted", "lookup"))],
+)
+def test_read_that_gets_no_connection_is_shed_unless_that_reveals_a_consent(
+    pipeline: Pipeline,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    has_consent: bool,
+    expected: tuple[str, str | None],
+) -> None:
+    monkeypatch.setattr(
+        "node.gateway.exchange.provider.response_builder.needs_consent", lambda *_: has_consent
+    )
+    monkeypatch.setattr(pipeline._builder, "_consents", AsyncMock())
+    source = write_source(tmp_path / "marriages.db", COUPLES)
+    monkeypatch.setattr(source, "stream", Mock(side_effect=SourceBusy("busy")))
+    with pipeline.session(source) as session:
+        outcome = session.request(["person"], QUERIES["lookup"])
+    assert (error_code(outcome), outcome.mode) == expected
 
 
 @pytest.mark.parametrize("suffix", ["db", "csv"])
