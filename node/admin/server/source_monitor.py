@@ -48,6 +48,9 @@ SCAN_INTERVAL_MIN_S, SCAN_INTERVAL_MAX_S = 30.0, 86_400.0
 SCAN_CELLS_PER_S, SCAN_PAUSE_FACTOR = 10, 100
 """Within those limits, scans read this many cells on average, and take a hundredth of the time."""
 
+SCANS_MAX = 4
+"""Maximum number of concurrent scans. Another starts only beside one that outlasts a poll."""
+
 _PROBE_REMEDY = (
     "The dataset is not served until the API finds its test records. After changing node.toml, run "
     "`systemctl reload concordat`."
@@ -175,6 +178,7 @@ class SourceMonitor:
         self._department = department
         self._results: dict[str, _CheckResult] = {}
         self._scans: dict[str, _Scan] = {}
+        self._running_scans: dict[str, asyncio.Task[None]] = {}
         self._scanned_sources: set[str] | None = None
         self._lock = asyncio.Lock()
 
@@ -184,9 +188,13 @@ class SourceMonitor:
         A source is checked in full whenever it, its file or its dataset changes, and again with
         exponential backoff while it fails. A healthy source is only connected to.
         """
-        async with asyncio.TaskGroup() as group:  # A scan of minutes must not hide an outage.
-            for step in (self.check_due_sources, self.scan_due_sources):
-                group.create_task(run_periodically(step, interval_s=POLL_INTERVAL_S))
+        try:
+            async with asyncio.TaskGroup() as group:  # A scan of minutes must not hide an outage.
+                for step in (self.check_due_sources, self.scan_due_sources):
+                    group.create_task(run_periodically(step, interval_s=POLL_INTERVAL_S))
+        finally:
+            for task in self._running_scans.values():
+                task.cancel()
 
     async def scan_due_sources(self) -> None:
         """Scan the identifiers of the sources, at intervals and after a change."""
@@ -198,11 +206,22 @@ class SourceMonitor:
         for name in set(self._scans) - set(self._results):
             del self._scans[name]
             node.alarms.clear("malformed-numbers", about=qualify(name))
+        running = self._running_scans
         for name in list(self._results):
-            try:
-                await self._scan_if_due(name)
-            except Exception:  # as in `check_due_sources`
-                log.exception("could not scan a source", dataset=name)
+            if len(running) >= SCANS_MAX:
+                await asyncio.wait(running.values(), return_when=asyncio.FIRST_COMPLETED)
+            if name not in running:
+                running[name] = asyncio.create_task(self._run_scan(name))
+                # A locked table would otherwise delay the others' scans for minutes.
+                await asyncio.wait([running[name]], timeout=POLL_INTERVAL_S)
+
+    async def _run_scan(self, name: str) -> None:
+        try:
+            await self._scan_if_due(name)
+        except Exception:  # as in `check_due_sources`
+            log.exception("could not scan a source", dataset=name)
+        finally:
+            del self._running_scans[name]
 
     async def _scan_if_due(self, name: str) -> None:
         node, qualified_name = self._department.node, self._department.qualified_name(name)

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import pytest
 from support.stored_tables import save
@@ -104,6 +104,33 @@ def test_source_is_checked_as_soon_as_it_refuses_connections_or_recovers(
         asyncio.run(monitor.check_due_sources())
     calls = [name for name, *_ in department.node.alarms.method_calls]
     assert calls == ["clear", "activate", "clear"]
+
+
+def test_scan_that_hangs_delays_no_other_and_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    sources, unlocked = {"locked": Mock(), "other": Mock()}, threading.Event()
+    scan = Mock(side_effect=lambda source, _: source is sources["other"] or unlocked.wait(30))
+    monkeypatch.setattr(source_monitor, "scan_subject_fields", lambda *given: scan(*given) and {})
+    monkeypatch.setattr(source_monitor, "published_fields", lambda *_: ())
+    monkeypatch.setattr(source_monitor, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr("contracts.catalogue.get_dataset", Mock())
+    monitor = source_monitor.SourceMonitor(Mock(sources=SourceRegistry(sources)))
+
+    def count_scans(name: str) -> int:
+        return scan.call_args_list.count(call(sources[name], ()))
+
+    async def scenario() -> None:
+        async with asyncio.timeout(20):
+            while count_scans("other") < 2 or not count_scans("locked"):
+                for source in sources.values():
+                    source.version.return_value = object()
+                await monitor.check_due_sources()
+                await monitor.scan_due_sources()
+
+    asyncio.run(scenario())
+    unlocked.set()
+    assert count_scans("locked") == 1
 
 
 def test_file_in_a_closed_directory_is_not_called_missing(tmp_path: Path) -> None:
