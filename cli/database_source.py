@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -23,11 +24,12 @@ from cli.prompts import Prompter
 from common.paths import path_exists
 from ledger.text_files import normalize_text
 from node.config import Config
+from node.errors import NodeError
 from node.gateway.drafting.config_editor import check_name_is_free
 from node.gateway.drafting.datasets import map_columns
 from node.gateway.sources.base import Source, TableNotFound
 from node.gateway.sources.config import load_sources
-from node.system.files import ENVIRONMENT_PREFIX
+from node.system.files import ENVIRONMENT_PREFIX, read_secret
 
 _PASSWORD_VARIABLE = "CONCORDAT_DRAFT_PASSWORD"  # noqa: S105 - a name
 _REMEDY = "Check the file or URL, and --password-file, --schema and --allow-row-security."
@@ -51,9 +53,14 @@ def plan_table(
     """Preview a table, and stay connected inside the context. Raises CommandError."""
     with ExitStack() as stack, command_errors(_REMEDY):
         if isinstance(location, str):
-            url, password = location, _read_password(password_file, prompter)
+            url, stored = location, _read_stored_passwords(location, config)
+            if stored and password_file is None:
+                file, password = next(iter(stored.items()))
+                error_console.print(f"using the password in {file}", markup=False)
+            else:
+                password = _read_password(password_file, prompter)
         else:
-            url, password = f"sqlite:///{quote(locate_file(location, config))}", b""
+            url, password, stored = f"sqlite:///{quote(locate_file(location, config))}", b"", {}
             if not path_exists(Path(f"{location.resolve()}-wal")):
                 stack.callback(_remove_wal_files, location)
         settings = {"kind": "sql", "dataset": "database", "url": url, "table": "", **given}
@@ -71,13 +78,36 @@ def plan_table(
                 settings["table"] = prompter.ask("Table", "--table", choices=error.tables)
         name = settings["dataset"] = choose_name(settings["table"])
         settings |= ask_if_empty(given, prompter)
-        if password:
+        if shared := [file for file, content in stored.items() if content == password]:
+            own = config.sources.get(name, {}).get("password_file")  # of an interrupted run
+            settings["password_file"], password = own if own in shared else shared[0], b""
+        elif password:
             settings["password_file"] = f"{name}.password"
+        if others := [file for file in stored if file not in shared]:
+            warning = f"warning: this login has another password in {', '.join(others)}"
+            error_console.print(f"{warning}; correct it if it is outdated", markup=False)
         check_name_is_free(config.sources, name, settings)
         source = stack.enter_context(closing(_create_source(settings, password, config)))
         plan = draft_plan(config, settings, source, password=password)
         print_preview(plan)
         yield plan
+
+
+def _read_stored_passwords(url: str, config: Config) -> dict[str, bytes]:
+    """Return the passwords of the sources with this URL by `password_file`, the most used first.
+
+    Any other URL could lead to another server, or lack TLS, so it must not get the password.
+    """
+    files = Counter(
+        each["password_file"]
+        for each in config.sources.values()
+        if isinstance(each, dict) and each.get("url") == url and "password_file" in each
+    )
+    passwords = {}
+    for file, _ in files.most_common():
+        with suppress(NodeError):  # for example, a variable that only the node has
+            passwords[file] = read_secret("password_file", str(file), config.base).encode()
+    return passwords
 
 
 def _read_password(file: BinaryIO | None, prompter: Prompter) -> bytes:

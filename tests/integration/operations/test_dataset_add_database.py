@@ -146,6 +146,7 @@ def test_tables_are_listed(node: Department, url: str, options: tuple[str, ...])
 def test_rejected_login_names_the_option(
     node: Department, url: str, options: tuple[str, ...]
 ) -> None:
+    url += "?connect_timeout=9"  # no source has its password yet
     output = refuse(node, url, "--table=permits", *options, *TERMS, typed="s3cret")
     assert "rejects the user or password" in output and "--password-file" in output
 
@@ -179,8 +180,27 @@ def test_other_password_is_not_overwritten(node: Department, postgresql_url: str
     file = node.folder / "taken.password"
     file.write_text("other")
     options = ("--table=permits", "--name=taken", "--password-file=-", *TERMS)
-    assert str(file) in refuse(node, postgresql_url, *options, typed=PASSWORD)
+    url = f"{postgresql_url}?application_name=taken"  # no source has its password yet
+    assert str(file) in refuse(node, url, *options, typed=PASSWORD)
     assert file.read_text() == "other"
+
+
+def test_tables_of_a_database_share_a_password_file(node: Department, postgresql_url: str) -> None:
+    url, given = f"{postgresql_url}?application_name=shared", "--password-file=-"
+
+    def add_table(name: str, *options: str) -> tuple[str, str]:
+        arguments = (url, "--table=permits", f"--name={name}", *options, *TERMS)
+        output = add(node, *arguments, typed=PASSWORD)
+        return load_config(node.folder / "node.toml").sources[name]["password_file"], output
+
+    files = [add_table("first", given)[0], add_table("second")[0], add_table("third", given)[0]]
+    assert files == 3 * ["first.password"]
+    other_url = f"{url}&sslmode=disable"
+    assert "--password-file" in refuse(node, other_url, "--table=permits", "--name=other", *TERMS)
+    (node.folder / "first.password").write_text("outdated")
+    file, output = add_table("fourth", given)
+    assert file == "fourth.password" and "another password in first.password" in output
+    assert (node.folder / "first.password").read_text() == "outdated"
 
 
 @pytest.mark.parametrize("command", ["add", "propose"])
