@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
 SHORT_DURATIONS_S = {
     "slow-register": 6,
     "hung-register": 5,
+    "hung-registers": 5,
     "frozen-node": 7,
     "database-reset": 3,
     "killed-node": 2,

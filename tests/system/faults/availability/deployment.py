@@ -15,6 +15,7 @@ import ssl
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -47,7 +48,7 @@ VOTERS = (FIRST_NODE, *BYSTANDERS)
 NODES = (*PROVIDER_NODES, *CONSUMER_NODES, *BYSTANDERS)
 SPARE_HOST = "branch"
 
-PEOPLE, VEHICLES = REGISTERS = ("people", "vehicles")
+PEOPLE, VEHICLES, BOATS = REGISTERS = ("people", "vehicles", "boats")
 """Personal datasets. Each is a view of the same table, so that one can be slowed down alone."""
 
 API_TABLE, FILE_TABLE = "permits", "pupils"
@@ -246,6 +247,12 @@ class Deployment:
         """Run SQL on a new connection to the database."""
         with psycopg.connect(self.database_url, autocommit=True) as connection:
             connection.execute(statement.encode(), parameters or None)
+
+    def count_connections(self) -> int:
+        """Return how many connections to the database the provider's busier node has."""
+        query = "SELECT usename FROM pg_stat_activity WHERE usename = ANY(%s)"
+        with psycopg.connect(self.database_url) as connection:
+            return max(Counter(connection.execute(query, [list(PROVIDER_NODES)])).values())
 
     def build_host_command(self, host: str, *command: str) -> list[str]:
         return ["ip", "netns", "exec", self.network.namespaces[host], *command]

@@ -8,7 +8,7 @@ which it keeps the fault, unless the situation dictates another. `SCENARIOS` als
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from secrets import token_hex
@@ -22,6 +22,7 @@ from system.faults.availability import overload, own_nodes, relays, sick_nodes
 from system.faults.availability.deployment import (
     ARCHIVE,
     ARCHIVE_BYTES,
+    BOATS,
     BYSTANDERS,
     CONSUMER,
     FIRST_NODE,
@@ -53,6 +54,7 @@ from system.faults.availability.traffic import (
 
 SYNC_TIMEOUT_S = 240.0
 FIREWALL_IDLE_S = 60
+CONNECTIONS_MAX = 20
 
 Scenario = Callable[[Applications, float], Outcome]
 
@@ -112,17 +114,26 @@ def slow_service(applications: Applications, duration_s: float) -> Outcome:
     return Outcome(samples, baseline=direct, baseline_name="direct call")
 
 
-def hung_register(applications: Applications, duration_s: float) -> Outcome:
-    """One register hangs; requests to the healthy sources."""
+def hung_register(
+    applications: Applications, duration_s: float, registers: Sequence[str] = (VEHICLES,)
+) -> Outcome:
+    """Registers hang; requests to the healthy sources, one of which is in the same database."""
+    deployment = applications.deployment
     before = run_load({applications.look_up: 5}, CONTROL_S)
-    with (
-        applications.deployment.delayed_register(VEHICLES, 60),
-        OpenLoop({partial(applications.look_up, VEHICLES): 10}) as hung,
-        OpenLoop(get_ordinary_rates(applications, 5)) as healthy,
-    ):
-        time.sleep(duration_s)
-        hung.stop_sending()
-    return Outcome(healthy.samples, hung.samples, before)
+    with ExitStack() as stack:
+        for register in registers:
+            stack.enter_context(deployment.delayed_register(register, 60))
+        with (
+            OpenLoop({partial(applications.look_up, each): 10 for each in registers}) as hung,
+            OpenLoop(get_ordinary_rates(applications, 5)) as healthy,
+        ):
+            time.sleep(duration_s)
+            connections = deployment.count_connections()
+            hung.stop_sending()
+    outcome = Outcome(healthy.samples, hung.samples, before, note=f"{connections} connections")
+    if connections > CONNECTIONS_MAX + 1:  # the server may still list one that was just replaced
+        outcome.violations.append(f"a node had {connections} connections to the database")
+    return outcome
 
 
 def overloaded_register(applications: Applications, duration_s: float) -> Outcome:
@@ -431,6 +442,7 @@ SCENARIOS: dict[str, Scenario] = {
     "slow-register": slow_register,
     "slow-service": slow_service,
     "hung-register": hung_register,
+    "hung-registers": partial(hung_register, registers=(VEHICLES, BOATS)),
     "overloaded-register": overloaded_register,
     "frozen-node": frozen_node,
     "power-loss": power_loss,
