@@ -17,7 +17,13 @@ from node.gateway.exchange.provider.row_filter import stream_filtered
 from node.gateway.exchange.provider.row_sorter import RowSorter
 from node.gateway.exchange.provider.subject_collector import SubjectCollector
 from node.gateway.exchange.spool import SpooledResult, encode_chunks
-from node.gateway.sources.base import RowLimiter, Source, SourceDataError
+from node.gateway.sources.base import (
+    RowLimiter,
+    Source,
+    SourceDataError,
+    SourceNotReached,
+    SourceUnavailable,
+)
 from node.gateway.sources.nested_values import is_nested
 from node.gateway.sources.ordering import read_in_order
 from node.system import tracing
@@ -61,6 +67,7 @@ class QueryAdapter(Adapter):
         self._row_filter = row_filter
         self._filtered_query = replace(query, conditions=row_filter + query.conditions)
         self._limits = limits
+        self._has_read = False
         self._collector = SubjectCollector(fields, self._filtered_query, mode, accessed)
         self.named = self._collector.named
         self.subjects = self._collector.subjects
@@ -111,6 +118,7 @@ class QueryAdapter(Adapter):
                 rows = self._stream([condition.field], self._row_filter, query, self.timeout_s)
                 with closing(rows):
                     deque(rows, maxlen=0)
+                self._has_read = True
 
     def _limit(self, rows: Iterable[Row]) -> RowLimiter:
         limits = self._limits
@@ -136,15 +144,20 @@ class QueryAdapter(Adapter):
         query: Query,
         timeout_s: float,
     ) -> Generator[Row]:
-        return stream_filtered(
-            self.source,
-            row_filter,
-            fields=fields,
-            query=query,
-            rows_max=self._limits.result_rows_max,
-            bytes_max=self._limits.result_bytes_max,
-            timeout_s=timeout_s,
-        )
+        try:
+            yield from stream_filtered(
+                self.source,
+                row_filter,
+                fields=fields,
+                query=query,
+                rows_max=self._limits.result_rows_max,
+                bytes_max=self._limits.result_bytes_max,
+                timeout_s=timeout_s,
+            )
+        except SourceNotReached as error:
+            if not self._has_read:
+                raise
+            raise SourceUnavailable(str(error), cause=error.cause) from None  # needs a receipt
 
     def _check_scalar_fields(self, row: Row) -> Row:
         for name, value in zip(self._field_names, row, strict=False):

@@ -329,6 +329,18 @@ def test_read_that_gets_no_connection_is_shed_unless_that_reveals_a_consent(
     assert (error_code(outcome), outcome.mode) == expected
 
 
+def test_lookup_whose_second_statement_gets_no_connection_has_a_receipt(
+    pipeline: Pipeline, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = write_source(tmp_path / "marriages.db", COUPLES)
+    monkeypatch.setattr(source, "has_similar_cells", lambda _: True)
+    results = [(row for row in ()), SourceBusy("busy")]
+    monkeypatch.setattr(source, "stream", Mock(side_effect=results))
+    with pipeline.session(source) as session:
+        outcome = session.request(["person"], QUERIES["lookup"])
+    assert (error_code(outcome), outcome.mode) == ("source-interrupted", "lookup")
+
+
 @pytest.mark.parametrize("suffix", ["db", "csv"])
 @pytest.mark.parametrize("mode", QUERIES)
 def test_source_that_vanishes_after_its_check_has_no_receipt(
