@@ -3,8 +3,10 @@
 from unittest.mock import Mock
 
 import pytest
+from sqlalchemy import make_url
 
 from node.gateway.sources.drivers import pool
+from node.gateway.sources.drivers.base import Driver
 from node.gateway.sources.drivers.postgresql import parse_url
 
 
@@ -19,6 +21,17 @@ def test_slowly_rejected_password_is_not_retried_in_the_background(
     with pytest.raises(pool.ConnectionFailed):
         connections.renew()
     start_attempt.assert_not_called()
+
+
+def test_odbc_connection_string_has_the_current_password() -> None:
+    library = Mock(paramstyle="qmark", version="5.2.0", Error=OSError)
+    library.connect.side_effect = ConnectionError
+    url = make_url("mssql+pyodbc://gateway@127.0.0.1/registry?driver=ODBC")
+    driver = Driver(url, iter(["old", "new"]).__next__, module=library)
+    for password in ("old", "new"):
+        with pytest.raises(pool.ConnectionFailed):
+            driver.pool.renew()
+        assert f"PWD={password}" in library.connect.call_args.args[0]
 
 
 @pytest.mark.parametrize(

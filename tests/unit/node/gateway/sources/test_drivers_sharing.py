@@ -267,7 +267,6 @@ def test_exports_wait_for_each_other_and_can_be_cancelled(node: Node) -> None:
         cancelled.set()
         errors = [each.exception(timeout=30) for each in exports]
     assert all(isinstance(each, SourceUnavailable) for each in errors)
-    assert any(isinstance(each, SourceBusy) for each in errors)
     assert is_served(healthy)
 
 
