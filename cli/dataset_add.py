@@ -271,9 +271,14 @@ def parse_own_dataset_name(client: Client, text: str) -> str:
 
 def fetch_offer(client: Client, name: str) -> dict[str, Any]:
     """Return one of this department's datasets as a body of `PUT /v1/datasets/{name}`."""
-    path = f"{_PATH}/{client.get('/v1/status')['department']}/{name}"
-    entry = client.get(path)
-    return {key: entry[key] for key in OFFER_TERMS} | dict(client.get(f"{path}/description"))
+    department = client.get("/v1/status")["department"]
+    return fetch_entry_offer(client, client.get(f"{_PATH}/{department}/{name}"))
+
+
+def fetch_entry_offer(client: Client, entry: dict[str, Any]) -> dict[str, Any]:
+    """Like `fetch_offer`, for an entry of the catalogue."""
+    description = client.get(f"{_PATH}/{entry['publisher']}/{entry['name']}/description")
+    return {key: entry[key] for key in OFFER_TERMS} | dict(description)
 
 
 def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> None:

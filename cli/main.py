@@ -21,6 +21,7 @@ EXIT_CODES = {
 }
 
 SUMMARIES = {
+    "apply": "Publish datasets and request grants from files.",
     "context": "List the saved contexts, or switch to another.",
     "dataset": "Browse and manage the dataset catalogue.",
     "emergency": "Declare, confirm and review emergencies.",
@@ -31,6 +32,7 @@ SUMMARIES = {
     "logout": "Delete a context, by default the current one.",
     "node": "Inspect a node.",
     "policy": "Decide grant requests automatically, with Cedar policies.",
+    "save": "Save datasets and grant requests as files for `apply`.",
     "write": "Look up writes to services, and prove their filing.",
 }
 """The first line of each command's help, repeated so that `--help` need not import the command."""
@@ -57,7 +59,7 @@ AUDIT_SUMMARIES = {
     cls=ErrorHandlingGroup,
     sections={
         "For all staff": ("login", "logout", "context", "ledger"),
-        "For stewards": ("dataset", "grant", "policy", "emergency"),
+        "For stewards": ("dataset", "grant", "policy", "emergency", "apply", "save"),
         "For application developers": ("exchange", "write"),
         "For auditors": ("audit",),
         "For delegates": ("consortium",),
@@ -68,6 +70,7 @@ AUDIT_SUMMARIES = {
     context_settings=CONTEXT_SETTINGS,
     commands=LazyCommands(
         {
+            "apply": "cli.apply:apply",
             "context": "cli.login:context",
             "dataset": "cli.dataset:dataset",
             "emergency": "cli.emergency:emergency",
@@ -78,6 +81,7 @@ AUDIT_SUMMARIES = {
             "logout": "cli.login:logout",
             "node": "cli.node:node",
             "policy": "cli.policy:policy",
+            "save": "cli.apply_save:save",
             "write": "cli.write:write",
         }
     ),

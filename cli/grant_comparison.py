@@ -1,0 +1,192 @@
+"""Compares a grant request with what the consumer has already asked for.
+
+Terms and validity period are compared apart, because a renewal changes only the period, and
+`valid_for_ms` stands for other dates every day.
+"""
+
+import json
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+import msgspec
+
+from cli.api_bodies import GrantRequestBody
+from cli.client import Client
+from contracts.access_modes import default_modes
+from contracts.calendars import DAY_MS
+from contracts.catalogue import Dataset
+from contracts.grants import GrantRequest, PartialApproval, intersect_approval
+from contracts.row_filters import InvalidRowFilter, normalize_row_filter
+
+OPEN_STATUSES = ("requested", "approved", "suspended")
+
+VALIDITY_DEFAULT_DAYS = 365
+"""What the node chooses for a request without an end."""
+
+PAGE_ITEMS = 500
+
+
+class GrantName(NamedTuple):
+    """What identifies one of a consumer's grants, in every consortium."""
+
+    provider: str
+    dataset: str
+    purpose: str
+    description: str
+
+    @classmethod
+    def of(cls, terms: GrantRequest | GrantRequestBody) -> GrantName:
+        """Return the name that a request gives its grant."""
+        return cls(terms.provider, terms.dataset, terms.purpose, terms.description)
+
+    def __str__(self) -> str:
+        return f'{self.provider}/{self.dataset} "{self.description}" ({self.purpose})'
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A version that the consumer has requested.
+
+    Attributes:
+        allowed: What the approvals so far leave of the request.
+        rejection: How it was refused or retracted, or "" if it is approved or pending.
+    """
+
+    requested: GrantRequest
+    allowed: GrantRequest
+    rejection: str = ""
+
+
+def _convert[T](value: dict[str, Any], kind: type[T]) -> T:
+    # Formats are encoded as arrays, so msgspec finds named fields only as attributes.
+    named = json.loads(json.dumps(value), object_hook=lambda members: SimpleNamespace(**members))
+    return msgspec.convert(named, kind, from_attributes=True)
+
+
+def parse_terms(terms: dict[str, Any]) -> GrantRequest:
+    """Convert a grant, or a request in it, from the API's JSON."""
+    return _convert(terms, GrantRequest)
+
+
+def parse_dataset(entry: dict[str, Any]) -> Dataset:
+    """Convert a catalogue entry, as far as access modes and row filters depend on it."""
+    offer = {name: entry[name] for name in ("name", "classification", "sharing", "delivery")}
+    service = entry["service"] and entry["service"] | {"description_digest": _NO_DIGEST}
+    members = {
+        **{name: entry[name] for name in _DATASET_MEMBERS},
+        **{name: sorted(entry[name].items()) for name in ("about", "subject_kinds")},
+        "offer": offer | {"authoritative": entry["authoritative"]},
+        "fields": [(field["name"], field["type"]) for field in entry["fields"]],
+        "service": service,
+        "document": _NO_DIGEST,
+        "derivations": 0,
+    }
+    return _convert(members, Dataset)
+
+
+_DATASET_MEMBERS = ("publisher", "title", "subject_field", "version", "status", "changed_height")
+_NO_DIGEST = "A" * 43 + "="  # 32 bytes in Base64
+
+
+def build_terms(body: GrantRequestBody, dataset: Dataset) -> GrantRequest:
+    """Return the canonical terms that the node would sign for a new request, if it came now.
+
+    Raises:
+        msgspec.ValidationError: The ledger has no such terms, as with a malformed purpose.
+    """
+    from_ms = get_time_ms() if body.valid_from_ms is None else body.valid_from_ms
+    duration_ms = body.valid_for_ms or VALIDITY_DEFAULT_DAYS * DAY_MS
+    modes = body.modes or default_modes(dataset, limits_subjects=body.limits.subjects_max > 0)
+    canonical = {
+        "fields": sorted(body.fields),
+        "modes": sorted(set(modes)),
+        "applications": sorted(set(body.applications or ())),
+        "valid_from_ms": from_ms,
+        "valid_until_ms": body.valid_until_ms or from_ms + duration_ms,
+    }
+    given = {name: value for name, value in body.model_dump().items() if value is not None}
+    return _normalize(parse_terms(given | canonical), dataset)
+
+
+def _normalize(terms: GrantRequest, dataset: Dataset) -> GrantRequest:
+    with suppress(InvalidRowFilter):  # the node's dry run reports it
+        row_filter = normalize_row_filter(terms.row_filter, dataset)
+        return msgspec.structs.replace(terms, row_filter=row_filter)
+    return terms
+
+
+def has_same_terms(first: GrantRequest, second: GrantRequest) -> bool:
+    """Return True if two versions differ at most in their validity periods."""
+    return second == msgspec.structs.replace(
+        first, valid_from_ms=second.valid_from_ms, valid_until_ms=second.valid_until_ms
+    )
+
+
+def has_period(terms: GrantRequest, body: GrantRequestBody) -> bool:
+    """Return True if a version has the start, end and duration, as far as `body` states them."""
+    return (
+        body.valid_from_ms in (None, terms.valid_from_ms)
+        and body.valid_until_ms in (None, terms.valid_until_ms)
+        and body.valid_for_ms in (None, terms.valid_until_ms - terms.valid_from_ms)
+    )
+
+
+def get_time_ms() -> int:
+    """Return this machine's time."""
+    return time.time_ns() // 1_000_000
+
+
+def get_latest_terms(grant: dict[str, Any]) -> dict[str, Any]:
+    """Return a grant's pending request, or else its current terms."""
+    return grant if grant["pending"] is None else dict(grant["pending"]["request"])
+
+
+def get_last_request(grant: dict[str, Any]) -> dict[str, Any]:
+    """Like `get_latest_terms`, but as they were before an approver narrowed them."""
+    if grant["pending"] is None and grant["original_request"] is not None:
+        return dict(grant["original_request"])
+    return get_latest_terms(grant)
+
+
+def is_live(grant: dict[str, Any]) -> bool:
+    """Return True unless a grant is closed, or has expired without a pending renewal."""
+    is_expired = get_latest_terms(grant)["valid_until_ms"] <= get_time_ms()
+    return grant["status"] in OPEN_STATUSES and not is_expired
+
+
+def list_own_grants(client: Client, department: str, **filters: str) -> list[dict[str, Any]]:
+    """Return a department's ordinary grants as a consumer, oldest first."""
+    grants = client.pages(
+        "/v1/grants", consumer=department, consistent=True, limit=PAGE_ITEMS, **filters
+    )
+    ordinary = (grant for grant in grants if grant["emergency"] is None)
+    return sorted(ordinary, key=lambda grant: grant["requested"]["height"])
+
+
+def list_names(grant: dict[str, Any]) -> set[GrantName]:
+    """Return a grant's name, and the one that a pending amendment would give it."""
+    versions = (grant, get_latest_terms(grant))
+    return {GrantName(*(terms[key] for key in GrantName._fields)) for terms in versions}
+
+
+def fetch_versions(client: Client, grant_id: str, dataset: Dataset) -> list[Version]:
+    """Return every version of a grant, oldest first. Only its history has the rejected ones."""
+    versions: list[Version] = []
+    for record in client.pages(f"/v1/grants/{grant_id}/history", limit=PAGE_ITEMS):
+        kind, body = record["kind"], record["body"]
+        if kind in ("grant.request", "grant.amend"):
+            terms = parse_terms(body.get("request", body))
+            versions.append(Version(requested=terms, allowed=terms))
+        elif kind == "grant.approve" and body["part"] is not None:
+            part = _convert(body["part"], PartialApproval)
+            allowed = intersect_approval(versions[-1].allowed, part)
+            assert not isinstance(allowed, str), "the ledger has accepted the approval"
+            versions[-1] = replace(versions[-1], allowed=_normalize(allowed, dataset))
+        elif kind in ("grant.refuse", "grant.forbid", "grant.retract"):
+            verb = "retracted" if kind == "grant.retract" else "refused"
+            rejection = f"{record['department']} {verb} version {len(versions)}: {body['reason']}"
+            versions[-1] = replace(versions[-1], rejection=rejection)
+    return versions
