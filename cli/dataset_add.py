@@ -125,6 +125,11 @@ def offer_options(command: Callable[..., Any]) -> Callable[..., Any]:
     metavar="COUNT",
     help="Publish although lookups may fail for up to this many malformed numbers.",
 )
+@click.option(
+    "--change-field",
+    help="The change column, for exports with --since: a date, timestamp or integer field that "
+    "increases whenever a row is inserted or updated, or its heading. Cannot be changed.",
+)
 @offer_options
 @output_options
 def dataset_add(
@@ -325,6 +330,9 @@ def _complete_offer(
         _check_no_column_is_left_out(plan)
     fields = _choose_fields(plan, terms, prompter)
     offer["fields"] = list(fields.values())
+    if terms["change_field"] is not None:
+        change_field = plan.resolve_field_name(terms["change_field"])
+        offer["change_field"] = get_field(fields, change_field)["name"]
     fill_common_terms(offer, terms, prompter)
     offer["classification"] = ask_class("classification", terms, prompter)
     subjects = SubjectQuestions(client, plan, offer, prompter)

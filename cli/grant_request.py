@@ -5,118 +5,41 @@ from collections.abc import Callable
 from typing import Any
 
 import click
-import msgspec
 from click.core import ParameterSource
 
 from cli.client import Client, parse_dataset_name
 from cli.grant_amendment import amendment_options, build_amendment
+from cli.grant_options import build_limits, build_period, mode_option, term_options, where_option
 from cli.grant_submit import print_term_changes, submit_grant_record
-from cli.grant_text import (
-    HOUR_MS,
-)
-from cli.output import (
-    error_console,
-)
+from cli.output import error_console
 from cli.terms import resolve_term
 from cli.time_options import BoundType, resolve_bound
 from cli.write_options import Writer, write_command
 from common.click_options import add_options
 from common.id_prefix import normalize_id
-from contracts.access_modes import TABLE_MODES
-from contracts.calendars import DAY_MS
-from contracts.row_filters import InvalidRowFilter, parse_row_condition
 
-
-def _parse_where(
-    _context: click.Context, _option: click.Parameter, texts: tuple[str, ...]
-) -> list[dict[str, Any]]:
-    try:
-        return [msgspec.structs.asdict(parse_row_condition(text)) for text in texts]
-    except InvalidRowFilter as error:
-        raise click.BadParameter(str(error)) from None
-
-
-def where_option(
-    summary: str, flag: str = "--where", name: str = "row_filter"
-) -> Callable[..., Any]:
-    """Return an option that takes conditions of a row filter."""
-    return click.option(
-        flag,
-        name,
-        multiple=True,
-        metavar="CONDITION",
-        callback=_parse_where,
-        help=f"{summary}, such as district=Hill, 'age>=18', protected=null or "
-        "'district in (Hill, Lake)'; repeatable, and all must match.",
-    )
-
-
-def mode_option(help_text: str) -> Callable[..., Any]:
-    """Return the option that takes access modes."""
-    modes = click.Choice(TABLE_MODES)
-    return click.option("--mode", "modes", multiple=True, type=modes, help=help_text)
+__all__ = [
+    "build_request_body",
+    "grant_amend",
+    "grant_request",
+    "mode_option",
+    "request_options",
+    "where_option",
+]
 
 
 def request_options(
-    command: Callable[..., None],
-    *,
-    days: int = 365,
-    unlimited: str = "0 for no limit",
+    command: Callable[..., None], *, days: int = 365, unlimited: str = "0 for no limit"
 ) -> Callable[..., None]:
-    """Add the options of a grant request to a command.
-
-    Args:
-        days: Default validity period.
-        unlimited: Help text that explains an exchange limit of 0.
-    """
+    """Add the options of `term_options`, and those for the terms that a grant keeps for life."""
 
     def term(name: str, noun: str, example: str) -> Callable[..., Any]:
         help_text = f'A {noun} from the vocabulary, such as "{example}".'
         return click.option(name, required=True, help=help_text)
 
-    def limit(name: str, noun: str, zero: str = "0 for no limit") -> Callable[..., Any]:
-        help_text = f"Maximum number of {noun}; {zero}."
-        return click.option(name, type=click.IntRange(0), default=0, help=help_text)
-
     options = (
-        click.option(
-            "--field",
-            "names",
-            multiple=True,
-            required=True,
-            help="Field, or operation of a service; repeatable.",
-        ),
-        mode_option(
-            "Access mode; repeatable. A lookup names its data subjects, a search has other "
-            "conditions, and an export has none. Default for personal data: lookup. "
-            "A service has no modes to choose from."
-        ),
-        where_option("Request only the rows that match a condition"),
         term("--purpose", "purpose", "Service provision"),
-        click.option("--description", help="Free-text description of the purpose."),
         term("--legal-basis", "legal basis", "Legal obligation"),
-        click.option(
-            "--application",
-            "applications",
-            multiple=True,
-            help="An application that may use the grant; repeatable. Default: none, so that only "
-            "stewards can.",
-        ),
-        click.option("--no-applications", is_flag=True, help="Let only stewards use the grant."),
-        click.option("--legal-reference", help="The law and its section."),
-        click.option(
-            "--days",
-            type=click.IntRange(0, 3650),
-            default=days,
-            show_default=True,
-            help="How long the grant is valid.",
-        ),
-        click.option("--hours", type=click.IntRange(0, 23), default=0, help="Added to --days."),
-        limit("--exchanges-max", "exchanges", unlimited),
-        limit("--rows-max", "rows"),
-        limit("--size-bytes-max", "bytes"),
-        limit("--subjects-max", "data subjects per retention period (a quarter)"),
-        click.option("--onward", is_flag=True, help="Request permission for onward sharing."),
         click.option(
             "--folded", is_flag=True, help="Show one access log entry per day, not per exchange."
         ),
@@ -127,7 +50,7 @@ def request_options(
             "the node's time zone. They are disclosed 36 hours later.",
         ),
     )
-    return add_options(command, *options)
+    return term_options(add_options(command, *options), days=days, unlimited=unlimited)
 
 
 @click.command("request")
@@ -160,16 +83,16 @@ def grant_request(
 
 @click.command("amend")
 @click.argument("grant_id", type=normalize_id)
-@where_option("Replace the whole row filter with a condition")
-@where_option("Add a condition to the row filter", "--add-where", "add_where")
+@term_options
 @amendment_options
 @write_command
 def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
     """Change or renew a grant, as the consumer.
 
-    Terms that no option names stay as they are, except that a renewal starts now. The command
-    prints what changes; use --dry-run to see that first. For another dataset, purpose, legal basis
-    or disclosure, use `concordat grant request`.
+    Terms that no option names stay as they are, except that a renewal starts now. --field, --mode,
+    --where and --application replace the whole list, and '' clears a text. The command prints what
+    changes; use --dry-run to see that first. For another dataset, purpose, legal basis or
+    disclosure, use `concordat grant request`.
 
     \b
     concordat grant amend $GRANT --add-field born --days 730
@@ -199,7 +122,6 @@ def build_request_body(
     """
     provider, name = parse_dataset_name(dataset_name)
     plain_keys = ("description", "legal_reference", "onward", "modes", "row_filter", "applications")
-    limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     disclosure: dict[str, Any] = {}
     if options["applications"] and options["no_applications"]:
         raise click.UsageError("--application and --no-applications are mutually exclusive")
@@ -213,11 +135,11 @@ def build_request_body(
     return {
         "provider": provider,
         "dataset": name,
-        "fields": list(options["names"]),
+        "fields": list(options["fields"]),
         "purpose": resolve_term(client, "purpose", options["purpose"]),
         "legal_basis": resolve_term(client, "legal basis", options["legal_basis"]),
-        "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
-        "limits": {key: options[key] for key in limit_keys if options[key]},
+        **build_period(options, client.zone),
+        "limits": {key: value for key, value in build_limits(options).items() if value},
         **{key: options[key] for key in plain_keys if options[key]},
         **disclosure,
     }
