@@ -25,7 +25,6 @@ from cli.grant_comparison import (
     list_names,
     list_own_grants,
     parse_dataset,
-    parse_terms,
 )
 from cli.output import (
     CommandError,
@@ -101,9 +100,10 @@ def apply(
     concordat apply --dry-run sharing/
     concordat apply sharing/
     """
-    definitions = load_definitions(paths)
     client = connect(url, token)
-    client.timeout_s = CHECK_TIMEOUT_S
+    definitions = load_definitions(paths)
+    if any(isinstance(each.body, DatasetBody) for each in definitions):
+        client.timeout_s = CHECK_TIMEOUT_S
     client.announce()
     planner = _Planner(client, again, skip_source_check=skip_source_check)
     steps = planner.plan(definitions)
@@ -191,7 +191,7 @@ class _Planner:
         grants = [
             Step(
                 kind="grant",
-                name=str(GrantName.of(parse_terms(grant))),
+                name=str(GrantName.from_json(grant)),
                 action="unlisted",
                 grant_id=key,
             )

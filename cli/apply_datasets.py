@@ -6,7 +6,7 @@ from typing import Any
 from cli.api_bodies import DatasetBody
 from cli.apply_steps import Refused, Step, Write, check_dry_run
 from cli.client import Client
-from cli.dataset_add import fetch_entry_offer
+from cli.dataset_add import fetch_entry_offer, is_unchanged
 from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 
@@ -42,7 +42,7 @@ def plan_dataset(
         write = Write("PUT", f"/v1/datasets/{body.name}", offer, basis=entry["version"])
     result = client.write(write.method, write.path, offer, dry_run=True)
     check_dry_run(result)
-    if result.get("unchanged", not rows):
+    if entry is not None and is_unchanged(client, offer, result):
         return step(action="unchanged")
     warnings = [each for each in result["warnings"] if each not in body.accepted_warnings]
     if findings := result.get("refusals") or ([] if skip_source_check else warnings):

@@ -21,26 +21,20 @@ from cli.apply_steps import Action, Refused, Step, Write, check_dry_run
 from cli.client import Client
 from cli.grant_comparison import (
     OPEN_STATUSES,
+    Comparison,
     GrantName,
-    Version,
     build_terms,
-    fetch_versions,
-    get_last_request,
-    get_latest_terms,
     get_time_ms,
     has_period,
     has_same_terms,
     is_live,
-    parse_terms,
 )
 from cli.grant_text import format_next_action, format_status
 from common.i18n import Language
 from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.catalogue import Dataset
-from contracts.consortium import RULES_SUPPORTED
 from contracts.grants import DISCLOSURE_FIELDS, GrantRequest
-from ledger.errors import NewerFormatVersion
 from ledger.timestamps import format_end
 
 _PERIOD_MEMBERS = ("valid_from_ms", "valid_until_ms", "valid_for_ms")
@@ -77,8 +71,6 @@ class GrantPlanner:
             raise Refused(str(error)) from None
         if not self.grants:
             return self._create(terms)
-        if self._grant["rules_version"] > RULES_SUPPORTED:
-            raise NewerFormatVersion("grant", "terms")
         if len(self._live) > 1:
             ids = ", ".join(grant["grant_id"][:16] for grant in self._live)
             return self._block(
@@ -91,7 +83,7 @@ class GrantPlanner:
             return self._block(f"{self._describe_decision()} Ask them to resume it.")
         if self._grant["denial_code"] in _ENDING_CODES:
             return self._block(f"it is {format_status(self._grant)}. Remove it from the files.")
-        return self._plan_open(terms)
+        return self._plan_open()
 
     @cached_property
     def _live(self) -> list[dict[str, Any]]:
@@ -106,8 +98,8 @@ class GrantPlanner:
         return str(self._grant["grant_id"][:16])
 
     @cached_property
-    def _versions(self) -> list[Version]:
-        return fetch_versions(self.client, self._grant["grant_id"], self.dataset)
+    def _comparison(self) -> Comparison:
+        return Comparison(self.client, self._grant, self.body, self.dataset)
 
     @property
     def _request_body(self) -> dict[str, Any]:
@@ -116,13 +108,10 @@ class GrantPlanner:
     def _plan_closed(self, terms: GrantRequest) -> Step:
         if self._grant["grant_id"] in self.again:
             return self._create(terms)
-        known = [
-            each for version in self._versions for each in (version.requested, version.allowed)
-        ]
-        compared = self._undo_deferral(terms)
-        is_known = any(has_same_terms(compared, each) for each in known) and any(
-            has_period(each, self.body) for each in known
-        )
+        versions, compared = self._comparison.versions, self._comparison.terms
+        known = [terms for each in versions for terms in (each.requested, each.allowed)]
+        has_terms = any(has_same_terms(compared, each) for each in known)
+        is_known = has_terms and any(has_period(each, self.body) for each in known)
         if not is_known and self._grant["status"] != "revoked":
             return self._create(terms)
         return self._block(
@@ -130,44 +119,29 @@ class GrantPlanner:
             f"--request-again {self._short_id}."
         )
 
-    def _plan_open(self, terms: GrantRequest) -> Step:
-        last_request = parse_terms(get_last_request(self._grant))
-        if has_same_terms(terms, last_request) and has_period(last_request, self.body):
-            return self._keep(terms)  # the common case needs no history
-        terms = self._undo_deferral(terms)
-        latest = self._undo_deferral(parse_terms(get_latest_terms(self._grant)))
-        standing = [version for version in self._versions if not version.rejection]
-        has_terms = has_same_terms(terms, latest) or any(
-            has_same_terms(terms, version.requested) and has_same_terms(version.allowed, latest)
-            for version in standing
-        )
-        is_shortened = (self.body.valid_until_ms or 0) > last_request.valid_until_ms
-        is_old_period = not is_shortened and any(
-            has_period(version.requested, self.body) or has_period(version.allowed, self.body)
-            for version in standing
-        )
-        if has_terms and is_old_period:
-            return self._keep(terms)
-        if is_old_period:
-            until_ms = max(latest.valid_until_ms, self.body.valid_until_ms or 0)
-            period = {"valid_until_ms": until_ms}
-            terms = replace(terms, valid_until_ms=until_ms)
-        else:
-            period = self.body.model_dump(include={*_PERIOD_MEMBERS}, exclude_none=True)
-            if period.keys() == {"valid_from_ms"}:
-                period["valid_until_ms"] = latest.valid_until_ms
-                terms = replace(terms, valid_until_ms=latest.valid_until_ms)
-        if period.keys() == {"valid_until_ms"} and terms.valid_until_ms <= latest.valid_until_ms:
-            terms = replace(terms, valid_from_ms=min(latest.valid_from_ms, get_time_ms()))
+    def _plan_open(self) -> Step:
+        comparison = self._comparison
+        if comparison.has_terms and comparison.has_period:
+            return self._keep()
+        terms, latest = comparison.terms, comparison.latest
+        period = self.body.model_dump(include={*_PERIOD_MEMBERS}, exclude_none=True)
+        if comparison.has_period:
+            period = {"valid_until_ms": max(latest.valid_until_ms, self.body.valid_until_ms or 0)}
+        elif "valid_for_ms" not in period:
+            period.setdefault("valid_until_ms", latest.valid_until_ms)
+        terms = replace(terms, valid_until_ms=period.get("valid_until_ms", terms.valid_until_ms))
+        if period.keys() == {"valid_until_ms"}:  # the node chooses the start
+            is_renewal = terms.valid_until_ms > latest.valid_until_ms
+            from_ms = get_time_ms() if is_renewal else min(latest.valid_from_ms, get_time_ms())
+            terms = replace(terms, valid_from_ms=from_ms)
         rows = self._list_rows(terms, latest)
-        if obstacle := self._find_obstacle(terms, latest, is_old_period=is_old_period):
+        if obstacle := self._find_obstacle(terms, latest):
             return self._block(obstacle, rows)
         return self._amend(terms, latest, period, rows)
 
-    def _find_obstacle(
-        self, terms: GrantRequest, latest: GrantRequest, *, is_old_period: bool
-    ) -> str | None:
+    def _find_obstacle(self, terms: GrantRequest, latest: GrantRequest) -> str | None:
         """Describe why an amendment needs a person's decision, or return None."""
+        versions, is_old_period = self._comparison.versions, self._comparison.has_period
         if (pending := self._grant["pending"]) is not None:
             return (
                 f"version {pending['version']} has other terms, and awaits a decision. Apply "
@@ -175,13 +149,13 @@ class GrantPlanner:
             )
         if is_old_period and not self._live:
             return self._describe_expiry()
-        is_renewed = latest.valid_until_ms > self._versions[0].requested.valid_until_ms
+        is_renewed = latest.valid_until_ms > versions[0].requested.valid_until_ms
         if is_renewed and terms.valid_until_ms < latest.valid_until_ms:
             return (
                 "this would undo a renewal. Correct the file's validity period, or shorten the "
                 f"grant with `concordat grant amend {self._short_id}`."
             )
-        for version in reversed(self._versions):
+        for version in reversed(versions):
             is_same = has_same_terms(terms, version.requested) and (
                 is_old_period or has_period(version.requested, self.body)
             )
@@ -194,20 +168,16 @@ class GrantPlanner:
                 break
         return None
 
-    def _undo_deferral(self, terms: GrantRequest) -> GrantRequest:
-        """Treat the end of a deferral, as an approver has moved it, like the requested one."""
-        if terms.deferred_until_ms != self._grant["deferred_until_ms"]:
-            return terms
-        return replace(terms, deferred_until_ms=self._versions[0].requested.deferred_until_ms)
-
-    def _keep(self, terms: GrantRequest) -> Step:
+    def _keep(self) -> Step:
         grant = self._grant
         if not self._live:
             return self._block(self._describe_expiry())
         notes = [format_next_action(grant["next_action"], self.client.zone)]
+        if grant["status"] == "approved" and not grant["allows_exchange"]:
+            notes.append(format_status(grant))
         if grant["pending"] is None:
-            current = replace(parse_terms(grant), deferred_until_ms=terms.deferred_until_ms)
-            if not has_same_terms(terms, current):
+            current = self._comparison.latest
+            if not has_same_terms(self._comparison.terms, current):
                 notes.append("approved in part")
             if self.body.valid_until_ms not in (None, current.valid_until_ms):
                 notes.append(f"valid until {self._format_end()}, unlike in the file")
@@ -231,14 +201,17 @@ class GrantPlanner:
                 f"{' and '.join(fixed)} cannot be amended. Request a new grant under another "
                 f"description, or first run `concordat grant withdraw {self._short_id}`."
             )
-        # The node would keep the terms that an amendment omits.
-        body = self.body.model_dump(exclude={*_PERIOD_MEMBERS, *DISCLOSURE_FIELDS}) | {
-            "modes": list(terms.modes),
-            "applications": list(terms.applications),
+        # The node keeps the terms that an amendment omits, so a default must be spelled out.
+        complete = self.body.model_dump(exclude={*_PERIOD_MEMBERS})
+        complete["modes"] = list(terms.modes)
+        body = {
+            name: [] if value is None else value
+            for name, value in complete.items()
+            if GrantRequestBody.model_fields[name].is_required()
+            or getattr(terms, name) != getattr(current, name)
         }
-        body["row_filter"] = body["row_filter"] or []
         path = f"/v1/grants/{self._grant['grant_id']}/amend"
-        write = Write("POST", path, body | period, basis=len(self._versions))
+        write = Write("POST", path, body | period, basis=len(self._comparison.versions))
         return self._check("change", write, rows, LIMITS_RESET)
 
     def _check(self, action: Action, write: Write, rows: list[Row], note: str) -> Step:

@@ -199,12 +199,6 @@ def dataset_add(
             )
             terms = complete_terms(terms, plan, published)
         offer, answered = _complete_offer(client, plan, terms, prompter, published)
-    has_answers = any(kind.endswith("=none") for kind in terms["subject_kinds"])
-    if published and not has_answers and not list_dataset_rows(Language("en"), offer, published):
-        raise CommandError(
-            f"{config.node.department}/{plan.name} is already published, and nothing has changed",
-            "To add a column, list all fields with --field, or use `concordat dataset change`.",
-        )
     is_change = published is not None
     publish_offer(client, plan, offer, prompter, output, is_change=is_change, answered=answered)
 
@@ -228,8 +222,16 @@ def publish_offer(
     config = plan.config
     method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
     write = partial(_send_offer, client, method, path)
-    _check_offer(write, offer)
+    dry_run = _check_offer(write, offer)
     full_name = f"{config.node.department}/{plan.name}"
+    result = {"dataset": full_name, "config": config.file, "offer": offer}
+    if is_change and is_unchanged(client, offer, dry_run):
+        with plan.install(client):  # this node may have lacked a service's source
+            text = f"{full_name} is already published, and nothing has changed"
+        output.result(result | {"unchanged": True}, lambda: console.print(text))
+        if offer.get("service") is None:
+            output.note("To add a column, list all fields with --field.")
+        return
     with output.previewing():
         print_offer(client, offer, is_change=is_change)
     if not prompter.confirm("Publish this description on the ledger?", default=False):
@@ -246,7 +248,7 @@ def publish_offer(
     for advice in warnings:
         error_console.print(f"warning: {advice}", markup=False)
     output.result(
-        {"dataset": full_name, "config": config.file, "offer": offer},
+        result,
         lambda: console.print(f"{full_name} is published, and its source is in {config.file}"),
     )
     output.note(f"next: consumers request access; see `concordat grant request {full_name} --help`")
@@ -284,6 +286,22 @@ def fetch_entry_offer(client: Client, entry: dict[str, Any]) -> dict[str, Any]:
     """Like `fetch_offer`, for an entry of the catalogue."""
     description = client.get(f"{_PATH}/{entry['publisher']}/{entry['name']}/description")
     return {key: entry[key] for key in OFFER_TERMS} | dict(description)
+
+
+def is_unchanged(client: Client, offer: dict[str, Any], dry_run: dict[str, Any]) -> bool:
+    """Return True if submitting an offer would only raise its version, given its dry run."""
+    if not dry_run["allowed"] and dry_run["code"] != "dataset-exists":
+        return False
+    if "unchanged" in dry_run:
+        return bool(dry_run["unchanged"])
+    # A node of 0.5 does not say, and stores no answers.
+    try:
+        published = fetch_offer(client, offer["name"])
+    except CommandError as error:
+        if error.code != "not-found":
+            raise
+        return False
+    return dry_run["allowed"] and not list_dataset_rows(Language("en"), offer, published)
 
 
 def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> None:
@@ -421,13 +439,13 @@ def _send_offer(
     }
 
 
-def _check_offer(write: Callable[..., Any], offer: dict[str, Any]) -> list[str]:
-    """Return the warnings of a dry run. Raises CommandError if the ledger would refuse it."""
+def _check_offer(write: Callable[..., Any], offer: dict[str, Any]) -> dict[str, Any]:
+    """Return the result of a dry run. Raises CommandError if the ledger would refuse it."""
     result = write(offer, dry_run=True)
     if not result["allowed"]:
         remedy = result["remedy"] if result["code"] == "field-in-use" else ""
         raise _not_published([f"{result['code']}: {result['detail']}"], remedy)
-    return list(result["warnings"])
+    return dict(result)
 
 
 def _not_published(reasons: Sequence[str], remedy: str = "") -> CommandError:
@@ -453,7 +471,7 @@ def _publish(
         prompter: If given, the user may accept warnings, such as that of a removed locator.
     """
     with plan.install(client):
-        findings = _check_offer(write, offer)
+        findings = _check_offer(write, offer)["warnings"]
         warnings = [each for each in findings if each not in answered]
         if warnings and prompter is None:
             raise _not_published(warnings)

@@ -4,7 +4,13 @@ from typing import Any
 
 import click
 
-from cli.dataset_add import OFFER_TERMS, fetch_offer, parse_own_dataset_name, print_offer
+from cli.dataset_add import (
+    OFFER_TERMS,
+    fetch_offer,
+    is_unchanged,
+    parse_own_dataset_name,
+    print_offer,
+)
 from cli.dataset_add_service import service_spelling_option
 from cli.output import CommandError
 from cli.write_options import Writer, write_command
@@ -68,4 +74,8 @@ def dataset_declare(
         offer |= service_source.add_declaration(published, patterns, names, spelling)
     if writer.output.is_table:
         print_offer(writer.client, offer, is_change=True)
-    writer.post(f"/v1/datasets/{name}", offer, change=True)
+    path = f"/v1/datasets/{name}"
+    if is_unchanged(writer.client, offer, writer.client.write("PUT", path, offer, dry_run=True)):
+        writer.skip(f"{name} already declares this")
+    else:
+        writer.post(path, offer, change=True)

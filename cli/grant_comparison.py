@@ -8,6 +8,7 @@ import json
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -18,8 +19,10 @@ from cli.client import Client
 from contracts.access_modes import default_modes
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
+from contracts.consortium import RULES_SUPPORTED
 from contracts.grants import GrantRequest, PartialApproval, intersect_approval
 from contracts.row_filters import InvalidRowFilter, normalize_row_filter
+from ledger.errors import NewerFormatVersion
 
 OPEN_STATUSES = ("requested", "approved", "suspended")
 
@@ -41,6 +44,11 @@ class GrantName(NamedTuple):
     def of(cls, terms: GrantRequest | GrantRequestBody) -> GrantName:
         """Return the name that a request gives its grant."""
         return cls(terms.provider, terms.dataset, terms.purpose, terms.description)
+
+    @classmethod
+    def from_json(cls, terms: dict[str, Any]) -> GrantName:
+        """Return the name of a grant, or of a request in it, as the API returns them."""
+        return cls(*(terms[key] for key in cls._fields))
 
     def __str__(self) -> str:
         return f'{self.provider}/{self.dataset} "{self.description}" ({self.purpose})'
@@ -168,16 +176,82 @@ def list_own_grants(client: Client, department: str, **filters: str) -> list[dic
 
 def list_names(grant: dict[str, Any]) -> set[GrantName]:
     """Return a grant's name, and the one that a pending amendment would give it."""
-    versions = (grant, get_latest_terms(grant))
-    return {GrantName(*(terms[key] for key in GrantName._fields)) for terms in versions}
+    return {GrantName.from_json(grant), GrantName.from_json(get_latest_terms(grant))}
 
 
-def fetch_versions(client: Client, grant_id: str, dataset: Dataset) -> list[Version]:
+class Comparison:
+    """Compares a request with a grant. The history is fetched only if they seem to differ.
+
+    Raises:
+        NewerFormatVersion: The grant has terms that this release does not know.
+        msgspec.ValidationError: As in `build_terms`.
+    """
+
+    def __init__(
+        self, client: Client, grant: dict[str, Any], body: GrantRequestBody, dataset: Dataset
+    ) -> None:
+        if grant["rules_version"] > RULES_SUPPORTED:
+            raise NewerFormatVersion("grant", "terms")
+        self._client, self._grant, self._body, self._dataset = client, grant, body, dataset
+        self._terms = build_terms(body, dataset)
+        self._last_request = parse_terms(get_last_request(grant))
+
+    @cached_property
+    def versions(self) -> list[Version]:
+        """Every version of the grant, oldest first."""
+        return _fetch_versions(self._client, self._grant["grant_id"], self._dataset)
+
+    @cached_property
+    def terms(self) -> GrantRequest:
+        """The request's terms."""
+        return self._undo_deferral(self._terms)
+
+    @cached_property
+    def latest(self) -> GrantRequest:
+        """The grant's pending terms, or else its current ones."""
+        return self._undo_deferral(parse_terms(get_latest_terms(self._grant)))
+
+    @cached_property
+    def has_terms(self) -> bool:
+        """Whether the grant has the terms, or what approvers left of them, apart from dates."""
+        return (
+            has_same_terms(self._terms, self._last_request)
+            or has_same_terms(self.terms, self.latest)
+            or any(
+                has_same_terms(self.terms, each.requested)
+                and has_same_terms(each.allowed, self.latest)
+                for each in self._list_standing()
+            )
+        )
+
+    @cached_property
+    def has_period(self) -> bool:
+        """Whether the validity period has been requested, even if a renewal has followed."""
+        if has_period(self._last_request, self._body):
+            return True
+        is_shortened = (self._body.valid_until_ms or 0) > self._last_request.valid_until_ms
+        return not is_shortened and any(
+            has_period(each.requested, self._body) or has_period(each.allowed, self._body)
+            for each in self._list_standing()
+        )
+
+    def _list_standing(self) -> list[Version]:
+        return [version for version in self.versions if not version.rejection]
+
+    def _undo_deferral(self, terms: GrantRequest) -> GrantRequest:
+        """Treat the end of a deferral, as an approver has moved it, like the requested one."""
+        if terms.deferred_until_ms and terms.deferred_until_ms == self._grant["deferred_until_ms"]:
+            requested_ms = self.versions[0].requested.deferred_until_ms
+            return msgspec.structs.replace(terms, deferred_until_ms=requested_ms)
+        return terms
+
+
+def _fetch_versions(client: Client, grant_id: str, dataset: Dataset) -> list[Version]:
     """Return every version of a grant, oldest first. Only its history has the rejected ones."""
     versions: list[Version] = []
     for record in client.pages(f"/v1/grants/{grant_id}/history", limit=PAGE_ITEMS):
         kind, body = record["kind"], record["body"]
-        if kind in ("grant.request", "grant.amend"):
+        if kind in ("grant.request", "grant.amend", "emergency.start"):
             terms = parse_terms(body.get("request", body))
             versions.append(Version(requested=terms, allowed=terms))
         elif kind == "grant.approve" and body["part"] is not None:

@@ -10,6 +10,7 @@ from click.core import ParameterSource
 from cli.client import Client, parse_dataset_name
 from cli.grant_amendment import amendment_options, build_amendment
 from cli.grant_options import build_limits, build_period, mode_option, term_options, where_option
+from cli.grant_repeats import skip_repeated_amendment, skip_repeated_request
 from cli.grant_submit import print_term_changes, submit_grant_record
 from cli.output import error_console
 from cli.terms import resolve_term
@@ -64,7 +65,8 @@ def grant_request(
 ) -> None:
     """Request a grant.
 
-    The response's record id is the grant id.
+    The response's record id is the grant id. If your department has already requested these
+    terms, the command names that grant, and writes nothing.
 
     \b
     concordat grant request civil-affairs/residents --field name \\
@@ -72,6 +74,8 @@ def grant_request(
         --legal-basis "Legal obligation" --legal-reference "Housing Act §4"
     """
     body = build_request_body(writer.client, dataset_name, options)
+    if skip_repeated_request(writer, body):
+        return
     submit_grant_record(writer, "/v1/grants", body)
     if not options["applications"] and not options["no_applications"]:
         error_console.print(
@@ -102,6 +106,8 @@ def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
         raise click.UsageError("say what to change, such as --add-field NAME or --days 365")
     current = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
     body = build_amendment(current, options, writer.client.zone)
+    if skip_repeated_amendment(writer, current, body):
+        return
     if writer.dry_run and writer.output.is_table:
         preview = current | body
         now_ms = time.time_ns() // 1_000_000  # the node's clock decides when it is submitted

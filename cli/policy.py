@@ -1,5 +1,6 @@
 """`concordat policy`: manage the policies that decide grant requests automatically."""
 
+from contextlib import suppress
 from typing import BinaryIO
 
 import click
@@ -75,7 +76,14 @@ def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
 
     FILE contains a Cedar policy for this department's DATASET.
     """
-    writer.post(f"/v1/policies/{dataset}", _read_policy(file))
+    body, published = _read_policy(file), None
+    with suppress(CommandError):  # it has no policy, or the write reports the problem
+        path = f"/v1/policies/{writer.client.get('/v1/whoami')['department']}/{dataset}"
+        published = writer.client.request("GET", path, parameters={"consistent": True}).text
+    if published == body["policy"]:
+        writer.skip(f"{dataset} already has this policy")
+    else:
+        writer.post(f"/v1/policies/{dataset}", body)
 
 
 @policy.command("withdraw")

@@ -20,8 +20,8 @@ RECORDS_PATH = "/v1/records"
 IdempotencyKeyOption = click.option(
     "--idempotency-key",
     help=(
-        "A retry with the same key returns the first attempt's result. If the outcome is "
-        "unknown, the command prints the key that it used."
+        "A retry with the same key writes nothing new. If the outcome is unknown, the command "
+        "prints the key that it used."
     ),
 )
 DryRunOption = click.option(
@@ -68,6 +68,21 @@ class Writer:
         message = f"record {result['record_id']} is {state}: {location}"
         self.output.result(result, lambda: console.print(message))
         return result if self.output.is_table else None
+
+    def skip(self, message: str, record_id: str | None = None) -> None:
+        """Report that nothing needs to be written.
+
+        Args:
+            record_id: The record that has already done it, for the members of a write's result.
+        """
+        result: dict[str, Any] = {"allowed": True} if self.dry_run else {}
+        if record_id is not None and not self.output.is_table:
+            record = self.client.get(f"/v1/records/{record_id}")
+            result |= {name: record[name] for name in ("record_id", "height", "leaf_index")}
+            certified_height = self.client.get("/v1/status")["certified_height"]
+            result["certified"] = record["height"] <= certified_height
+        text = f"nothing was written: {message}"
+        self.output.result(result | {"unchanged": True}, lambda: console.print(text))
 
     def _send(self, path: str, body: Any, method: str, parameters: dict[str, Any]) -> Any:
         """Send the request with an idempotency key, so that an unknown outcome can be retried."""

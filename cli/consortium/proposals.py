@@ -85,9 +85,32 @@ def propose() -> None:
 
 def _propose(writer: Writer, reason: str, action: str, **arguments: Any) -> None:
     body = {"action": {"action": action, **arguments}, "reason": reason}
+    for proposal in _list_similar_proposals(writer, action, reason):
+        proposal_id = proposal["proposal_id"]
+        if proposal["action"] == body["action"]:
+            writer.skip("your department has already proposed this", proposal_id)
+            if writer.output.is_table:
+                _print_proposal_status(writer.client, proposal_id)
+            return
+        # The node shows an enrolment, for example, in another form than it was submitted in.
+        if any(isinstance(value, dict | list) for value in arguments.values()):
+            error_console.print(f"warning: your open proposal {proposal_id[:16]} may be the same")
     result = writer.post("/v1/proposals", body)
     if result is not None:
         _print_proposal_status(writer.client, result["record_id"])
+
+
+def _list_similar_proposals(writer: Writer, action: str, reason: str) -> list[dict[str, Any]]:
+    """Return this department's open proposals of the same kind, and with the same reason."""
+    if writer.keys is None:  # otherwise the token may be another department's
+        with suppress(CommandError):  # the proposal itself reports an outage
+            key = (writer.client.get("/v1/whoami")["department"], action, reason)
+            return [
+                each
+                for each in writer.client.pages("/v1/proposals", status="open")
+                if (each["proposer"], each["action"]["action"], each["reason"]) == key
+            ]
+    return []
 
 
 def _warn_proposer(client: Client, action: Action) -> None:

@@ -327,12 +327,22 @@ async def _write_dataset(
             **result.model_dump(exclude={"warnings"}),
             warnings=warnings,
             refusals=list(check.refusals),
+            unchanged=unchecked == stored and _is_published(department, body, description),
         )
     if unchecked != stored:
         await store.put(offer.name, unchecked)
     return PublishResult(
         **result.model_dump(exclude={"warnings"}), warnings=[*warnings, *check.suggestions]
     )
+
+
+def _is_published(
+    department: DepartmentContext, body: catalogue.DatasetOffer, description: catalogue.Description
+) -> bool:
+    current = catalogue.get_dataset(department.node.view(), department.name, body.name)
+    if current is None or current.status == "withdrawn":
+        return False
+    return (current.offer, current.document) == (body, sha256(encode(description)).digest())
 
 
 async def _write_offer(

@@ -139,7 +139,7 @@ def test_doctor_names_a_command_that_removes_the_field(tmp_path: Path) -> None:
         assert await registry.list_remedies() == []
         await registry.look_up(kept, "zone")
         assert "Fax. (fax)" in (await registry.run("dataset", "show", "registry/permits")).output
-        assert "nothing has changed" in await registry.add(file, "--table=permits", status=3)
+        assert "nothing has changed" in await registry.add(file, "--table=permits")
 
     async def scenario(pair: Pair) -> None:
         async with open_registry(pair) as registry:

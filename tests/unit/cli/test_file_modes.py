@@ -27,6 +27,7 @@ WITHOUT_PERSONAL_DATA = {
     "audit/sources/mirror_source.py": "a lock",
     "audit/sql/database.py": "tables of the ledger, and names of fields",
     "audit/verify/trusted_checkpoint.py": "a checkpoint",
+    "cli/apply_save.py": "descriptions and requests on the ledger",
     "cli/audit/compare.py": "signed blocks",
     "cli/audit/export.py": "the ledger",
     "cli/audit/graph.py": "departments and datasets",

@@ -1,0 +1,1 @@
+"""Applying datasets and grant requests from files, and repeating commands."""
