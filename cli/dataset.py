@@ -20,6 +20,7 @@ from cli.dataset_add import (
     OFFER_TERMS,
     dataset_add,
     fetch_offer,
+    find_latest_record,
     is_unchanged,
     parse_own_dataset_name,
     print_offer,
@@ -484,9 +485,9 @@ def _write_offer(
                 f"`systemctl reload concordat`. {skipping}",
                 exit_code=ExitCode.FINDING if writer.dry_run else ExitCode.COULD_NOT_RUN,
             )
-        is_retry = not change and writer.idempotency_key is not None  # gets the first result
-        if not is_retry and is_unchanged(writer.client, body, dry_run):
-            writer.skip(f"{body['name']} is already published with this description")
+        if is_unchanged(writer.client, body, dry_run):
+            record_id = find_latest_record(writer.client, body["name"])
+            writer.skip(f"{body['name']} is already published with this description", record_id)
             return None
     if shows_changes and dry_run["allowed"] and not writer.dry_run:
         _confirm_removal(writer.client, body)

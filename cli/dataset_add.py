@@ -304,6 +304,15 @@ def is_unchanged(client: Client, offer: dict[str, Any], dry_run: dict[str, Any])
     return dry_run["allowed"] and not list_dataset_rows(Language("en"), offer, published)
 
 
+def find_latest_record(client: Client, name: str) -> str | None:
+    """Return the ID of the record that made a dataset's version, or None if a vote did."""
+    department = client.get("/v1/status")["department"]
+    height = client.get(f"{_PATH}/{department}/{name}")["changed_height"]
+    records = client.pages("/v1/records", kind="dataset", department=department, height=height)
+    ids = [record["record_id"] for record in records if record["body"]["name"] == name]
+    return ids[-1] if ids else None
+
+
 def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> None:
     """Print the terms of this department's new dataset, or what a valid offer changes."""
     name = f"{client.get('/v1/status')['department']}/{offer['name']}"

@@ -7,6 +7,7 @@ import click
 from cli.dataset_add import (
     OFFER_TERMS,
     fetch_offer,
+    find_latest_record,
     is_unchanged,
     parse_own_dataset_name,
     print_offer,
@@ -76,6 +77,6 @@ def dataset_declare(
         print_offer(writer.client, offer, is_change=True)
     path = f"/v1/datasets/{name}"
     if is_unchanged(writer.client, offer, writer.client.write("PUT", path, offer, dry_run=True)):
-        writer.skip(f"{name} already declares this")
+        writer.skip(f"{name} already declares this", find_latest_record(writer.client, name))
     else:
         writer.post(path, offer, change=True)

@@ -63,6 +63,7 @@ class Version:
         rejection: How it was refused or retracted, or "" if it is approved or pending.
     """
 
+    record_id: str
     requested: GrantRequest
     allowed: GrantRequest
     rejection: str = ""
@@ -253,7 +254,7 @@ def _fetch_versions(client: Client, grant_id: str, dataset: Dataset) -> list[Ver
         kind, body = record["kind"], record["body"]
         if kind in ("grant.request", "grant.amend", "emergency.start"):
             terms = parse_terms(body.get("request", body))
-            versions.append(Version(requested=terms, allowed=terms))
+            versions.append(Version(record["record_id"], requested=terms, allowed=terms))
         elif kind == "grant.approve" and body["part"] is not None:
             part = _convert(body["part"], PartialApproval)
             allowed = intersect_approval(versions[-1].allowed, part)

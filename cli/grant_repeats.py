@@ -82,7 +82,8 @@ def skip_repeated_amendment(writer: Writer, grant: dict[str, Any], body: dict[st
         is_repeated = has_same_terms(comparison.terms, latest) and has_period(latest, request)
     if is_repeated:
         version = f"pending version {grant['pending']['version']}" if is_pending else "the grant"
-        writer.skip(f"{version} already has these terms")
+        number = (grant["pending"] or grant)["version"]
+        writer.skip(f"{version} already has these terms", comparison.versions[number - 1].record_id)
     return is_repeated
 
 

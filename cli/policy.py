@@ -80,7 +80,8 @@ def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
     with suppress(CommandError):  # it has no policy, or the write reports the problem
         path = f"/v1/policies/{writer.client.get('/v1/whoami')['department']}/{dataset}"
         published = writer.client.request("GET", path, parameters={"consistent": True}).text
-    if published == body["policy"]:
+    # A retry gets the first attempt's record, which only the node can find quickly.
+    if published == body["policy"] and writer.idempotency_key is None:
         writer.skip(f"{dataset} already has this policy")
     else:
         writer.post(f"/v1/policies/{dataset}", body)

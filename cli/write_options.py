@@ -20,8 +20,8 @@ RECORDS_PATH = "/v1/records"
 IdempotencyKeyOption = click.option(
     "--idempotency-key",
     help=(
-        "A retry with the same key writes nothing new. If the outcome is unknown, the command "
-        "prints the key that it used."
+        "A retry with the same key returns the first attempt's result. If the outcome is "
+        "unknown, the command prints the key that it used."
     ),
 )
 DryRunOption = click.option(
@@ -63,25 +63,24 @@ class Writer:
                 self.output.note(f"warning: {warning}")
         if self.dry_run:
             exit_with_dry_run(result, self.output)
-        location = f"height {result['height']}, leaf {result['leaf_index']}"
-        state = "certified" if result["certified"] else "committed"
-        message = f"record {result['record_id']} is {state}: {location}"
-        self.output.result(result, lambda: console.print(message))
+        self.output.result(result, lambda: console.print(_describe_record(result)))
         return result if self.output.is_table else None
 
     def skip(self, message: str, record_id: str | None = None) -> None:
         """Report that nothing needs to be written.
 
         Args:
-            record_id: The record that has already done it, for the members of a write's result.
+            record_id: The record that has already done it. It is printed like a new one, which
+                scripts and retries with an idempotency key expect.
         """
         result: dict[str, Any] = {"allowed": True} if self.dry_run else {}
-        if record_id is not None and not self.output.is_table:
+        text = f"nothing was written: {message}"
+        if record_id is not None:
             record = self.client.get(f"/v1/records/{record_id}")
             result |= {name: record[name] for name in ("record_id", "height", "leaf_index")}
             certified_height = self.client.get("/v1/status")["certified_height"]
             result["certified"] = record["height"] <= certified_height
-        text = f"nothing was written: {message}"
+            text = f"{_describe_record(result)}\n{text}"
         self.output.result(result | {"unchanged": True}, lambda: console.print(text))
 
     def _send(self, path: str, body: Any, method: str, parameters: dict[str, Any]) -> Any:
@@ -112,6 +111,12 @@ class Writer:
         except CommandError:
             return ""
         return f"\n  the node is not ready: {reason}" if reason else ""
+
+
+def _describe_record(result: dict[str, Any]) -> str:
+    location = f"height {result['height']}, leaf {result['leaf_index']}"
+    state = "certified" if result["certified"] else "committed"
+    return f"record {result['record_id']} is {state}: {location}"
 
 
 def exit_with_dry_run(result: dict[str, Any], output: Output) -> NoReturn:

@@ -362,6 +362,9 @@ def test_repeated_dataset_commands_raise_no_version(node: DevConsortium, provide
         assert "nothing was written" in provider.run("dataset", command, file).stdout
     entry = provider.get("/v1/datasets/registry/trees")
     assert (entry["version"], entry["change_field"]) == (1, "edition")
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"title": "Oaks"}))
+    first, second = (provider.run("dataset", "change", file, "--json").stdout for _ in range(2))
+    assert json.loads(second)["record_id"] == json.loads(first)["record_id"]
 
 
 def test_repeated_policy_is_not_published_again(provider: Steward, terms: Body) -> None:

@@ -75,7 +75,7 @@ def test_pending_request_explains_why_policy_cannot_approve_it(node: DevConsorti
 
     few = ("registry/residents", *REQUEST_OPTIONS, "--rows-max", "100")
     request(*few)
-    assert "A steward decides a second grant with limits" in request(*few)
+    assert "A steward decides a second grant with limits" in request(*few, "--description=more")
     assert "policy" not in request(*COMPANIES)
 
 
