@@ -204,7 +204,7 @@ class GrantPlanner:
         # The node keeps the terms that an amendment omits, so a default must be spelled out.
         complete = self.body.model_dump(exclude={*_PERIOD_MEMBERS})
         complete["modes"] = list(terms.modes)
-        body = {
+        body: dict[str, Any] = {
             name: [] if value is None else value
             for name, value in complete.items()
             if GrantRequestBody.model_fields[name].is_required()
