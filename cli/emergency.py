@@ -7,6 +7,7 @@ import click
 from click.core import ParameterSource
 
 from cli.client import connect, node_options
+from cli.grant_repeats import skip_repeated_request
 from cli.grant_request import build_request_body, request_options
 from cli.grant_submit import submit_grant_record
 from cli.grant_text import (
@@ -65,7 +66,8 @@ def emergency_declare(
         settings = writer.client.get("/v1/consortium")["settings"]
         options["exchanges_max"] = settings["emergency-exchanges-max"]
     body = build_request_body(writer.client, dataset_name, options) | {"situation": situation}
-    submit_grant_record(writer, "/v1/emergencies", body)
+    if not skip_repeated_request(writer, body):
+        submit_grant_record(writer, "/v1/emergencies", body)
 
 
 @emergency.command("confirm")

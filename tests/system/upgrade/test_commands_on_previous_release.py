@@ -240,6 +240,24 @@ def test_decisions(shell: Shell) -> None:
     assert "revoked" in shell.run(CONSUMER, "grant list")
 
 
+def test_saved_files_are_applied(shell: Shell) -> None:
+    request = f"grant request {DATASET} {TERMS} --description files"
+    grant_id = shell.write(CONSUMER, request)
+    shell.run(PROVIDER, f"grant approve {grant_id} --version 1")
+    assert grant_id in shell.run(CONSUMER, request)
+    for who, path, old, new in (
+        (PROVIDER, "datasets/trees.yaml", "Street trees", "Park trees"),
+        (CONSUMER, f"grants/{DATASET}.yaml", "- id_number", "- name"),
+    ):
+        shell.run(who, f"save {who}")
+        shell.run(who, f"apply --dry-run {who}")
+        file = shell.folder / who / path
+        file.write_text(file.read_text().replace(old, new))
+        assert "1 changed" in shell.run(who, f"apply {who}")
+        shell.run(who, f"apply --dry-run {who}")
+    shell.run(CONSUMER, f"grant withdraw {grant_id} --reason unneeded")
+
+
 def test_deferral(shell: Shell) -> None:
     first, second = (datetime.now(UTC).date() + timedelta(days) for days in (5, 9))
     options = f"--days 2 --deferred-until {first} --legal-reference 'Police Act' --description case"
