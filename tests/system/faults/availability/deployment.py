@@ -248,11 +248,14 @@ class Deployment:
         with psycopg.connect(self.database_url, autocommit=True) as connection:
             connection.execute(statement.encode(), parameters or None)
 
-    def count_connections(self) -> int:
+    def count_connections(self, *, only_delayed: bool = False) -> int:
         """Return how many connections to the database the provider's busier node has."""
         query = "SELECT usename FROM pg_stat_activity WHERE usename = ANY(%s)"
+        query += " AND wait_event = 'PgSleep'" if only_delayed else ""
         with psycopg.connect(self.database_url) as connection:
-            return max(Counter(connection.execute(query, [list(PROVIDER_NODES)])).values())
+            return max(
+                Counter(connection.execute(query, [list(PROVIDER_NODES)])).values(), default=0
+            )
 
     def build_host_command(self, host: str, *command: str) -> list[str]:
         return ["ip", "netns", "exec", self.network.namespaces[host], *command]

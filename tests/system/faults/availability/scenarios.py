@@ -127,12 +127,17 @@ def hung_register(
             OpenLoop({partial(applications.look_up, each): 10 for each in registers}) as hung,
             OpenLoop(get_ordinary_rates(applications, 5)) as healthy,
         ):
-            time.sleep(duration_s)
-            connections = deployment.count_connections()
+            connections, hanging, until_s = 0, 0, time.monotonic() + duration_s
+            while time.monotonic() < until_s:
+                time.sleep(0.5)
+                connections = max(connections, deployment.count_connections())
+                hanging = max(hanging, deployment.count_connections(only_delayed=True))
             hung.stop_sending()
     outcome = Outcome(healthy.samples, hung.samples, before, note=f"{connections} connections")
     if connections > CONNECTIONS_MAX + 1:  # the server may still list one that was just replaced
         outcome.violations.append(f"a node had {connections} connections to the database")
+    if hanging >= CONNECTIONS_MAX:  # lookups may survive that by waiting, or at the other node
+        outcome.violations.append("the registers that hang took all of a node's connections")
     return outcome
 
 
