@@ -39,6 +39,7 @@ nav:
       - Data stewards:
           - guides/publishing-a-table.md
           - guides/grants.md
+          - guides/apply.md
           - guides/least-privilege.md
           - guides/automatic-approval.md
           - guides/emergencies.md
@@ -48,7 +49,9 @@ nav:
           - guides/http-sources.md
           - guides/services.md
       - Developers:
+          - guides/testing-an-application.md
           - guides/deploying-an-application.md
+          - guides/nightly-checks.md
           - guides/consent-and-access-logs.md
           - guides/shared-devices.md
           - guides/exporting-data.md

@@ -9,7 +9,7 @@ from click.core import ParameterSource
 
 from cli.client import Client, parse_dataset_name
 from cli.grant_amendment import amendment_options, build_amendment
-from cli.grant_options import build_limits, build_period, mode_option, term_options, where_option
+from cli.grant_options import build_limits, build_period, term_options
 from cli.grant_repeats import skip_repeated_amendment, skip_repeated_request
 from cli.grant_submit import print_term_changes, submit_grant_record
 from cli.output import error_console
@@ -18,15 +18,6 @@ from cli.time_options import BoundType, resolve_bound
 from cli.write_options import Writer, write_command
 from common.click_options import add_options
 from common.id_prefix import normalize_id
-
-__all__ = [
-    "build_request_body",
-    "grant_amend",
-    "grant_request",
-    "mode_option",
-    "request_options",
-    "where_option",
-]
 
 
 def request_options(
