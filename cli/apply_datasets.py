@@ -45,6 +45,9 @@ def plan_dataset(
     if entry is not None and is_unchanged(client, offer, result):
         return step(action="unchanged")
     warnings = [each for each in result["warnings"] if each not in body.accepted_warnings]
+    # Files name no publisher, so only the source shows that this is the right department.
+    if entry is None and body.delivery == "nodes" and result.get("has_source") is False:
+        warnings = warnings or ["this department's node has no source for the dataset"]
     if findings := result.get("refusals") or ([] if skip_source_check else warnings):
         waiver = "" if result.get("refusals") else " --skip-source-check publishes anyway."
         raise Refused(f"the check of the source failed: {'; '.join(findings)}.{waiver}")

@@ -24,7 +24,7 @@ VALUES_MAX = 1_000_000
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _INTEGER = re.compile("0|-?[1-9][0-9]{0,30}")
 _CONSTANTS: dict[str, bool | None] = {
-    **dict.fromkeys(("", "~", "null", "Null", "NULL")),
+    **dict.fromkeys(("", "~", "null")),
     **dict.fromkeys(("true", "True", "TRUE"), True),
     **dict.fromkeys(("false", "False", "FALSE"), False),
 }
@@ -84,6 +84,8 @@ def parse_documents(data: bytes, name: str) -> list[Document]:
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         problem = ", ".join(filter(None, (error.context, error.problem)))
+        if mark and text[mark.index : mark.index + 1] == "\t":
+            problem = "indent with spaces, not tabs"
         raise InvalidDocument(f"{name}:{mark.line + 1 if mark else 1}: {problem}") from None
     except yaml.YAMLError as error:
         raise InvalidDocument(f"{name}: {' '.join(str(error).split())}") from None
@@ -142,6 +144,8 @@ class _YamlParser:
             return self._convert_mapping(node, depth)
         if node.style:
             return node.value
+        if node.value in ("Null", "NULL"):
+            raise self._error(node, f"write null for no value, or quote the text {node.value}")
         if _INTEGER.fullmatch(node.value):
             return int(node.value)
         return _CONSTANTS.get(node.value, node.value)

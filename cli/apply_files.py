@@ -16,6 +16,8 @@ from common.paths import is_directory
 
 SUFFIXES = (".yaml", ".yml", ".json")
 
+_NAME_ENDINGS = (*SUFFIXES, *(f"{suffix}.txt" for suffix in SUFFIXES))  # as Notepad saves them
+
 FILE_BYTES_MAX = 16 * 1024 * 1024
 """A larger file is refused."""
 
@@ -103,7 +105,7 @@ def _list_files(paths: Iterable[Path]) -> Iterator[Path]:
             continue
         children = (each for each in path.iterdir() if not each.name.startswith("."))
         pending += sorted(
-            (each for each in children if each.suffix.lower() in SUFFIXES or is_directory(each)),
+            (x for x in children if x.name.lower().endswith(_NAME_ENDINGS) or is_directory(x)),
             reverse=True,
         )
 
@@ -130,12 +132,17 @@ def _evaluate_document(document: Document) -> Definition | list[str]:
         body = schema.model_validate(document.value)
     except ValidationError as error:
         return [_describe_error(document, each, schema.model_fields) for each in error.errors()]
-    if isinstance(body, GrantRequestBody) and not body.description.strip():
+    if isinstance(body, GrantRequestBody) and not is_name(body.description):
         return [
             f"{document.locate(['description'])}: description: it names the grant, so it must "
-            "not be empty"
+            "not be empty, nor begin or end with a blank"
         ]
     return Definition(body, document.locate())
+
+
+def is_name(description: str) -> bool:
+    """Return whether a description can identify a grant in a file."""
+    return description == description.strip() != ""
 
 
 def _describe_error(document: Document, error: Any, members: Iterable[str]) -> str:
@@ -146,6 +153,10 @@ def _describe_error(document: Document, error: Any, members: Iterable[str]) -> s
         message += "; put it in quotes"
     elif error["type"] == "bool_type":
         message += ": true or false"
+    elif error["type"] == "int_type" and str(path[-1]).endswith(("_from_ms", "_until_ms")):
+        message += ": Unix time in milliseconds, as from `date -d 2028-04-01 +%s000`"
+    elif error["type"] == "model_type":
+        message = "it needs members; delete it if it has none"
     elif error["type"] == "int_type":
         message += ", in digits without quotes or leading zeros"
     elif error["type"] == "extra_forbidden":

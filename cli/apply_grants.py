@@ -24,15 +24,18 @@ from cli.grant_comparison import (
     Comparison,
     GrantName,
     build_terms,
+    get_last_request,
     get_time_ms,
     has_period,
     has_same_terms,
     is_live,
+    parse_terms,
 )
 from cli.grant_text import format_next_action, format_status
 from common.i18n import Language
 from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
+from contracts.application_grants import DISTINGUISHING_TERMS
 from contracts.catalogue import Dataset
 from contracts.grants import DISCLOSURE_FIELDS, GrantRequest
 from ledger.timestamps import format_end
@@ -40,6 +43,16 @@ from ledger.timestamps import format_end
 _PERIOD_MEMBERS = ("valid_from_ms", "valid_until_ms", "valid_for_ms")
 _FIXED_TERMS = ("legal_basis", *DISCLOSURE_FIELDS)
 _ENDING_CODES = ("dataset-withdrawn", "department-retired")
+
+
+def _would_be_ambiguous(terms: GrantRequest, ended: dict[str, Any]) -> bool:
+    """Return True if an ended namesake would keep an application from using new terms."""
+    other = parse_terms(ended)
+    return (
+        (ended["status"] == "revoked" or ended["exchanges"] > 0)
+        and not set(terms.applications).isdisjoint(other.applications)
+        and any(getattr(terms, name) != getattr(other, name) for name in DISTINGUISHING_TERMS)
+    )
 
 
 @dataclass(kw_only=True)
@@ -74,8 +87,8 @@ class GrantPlanner:
         if len(self._live) > 1:
             ids = ", ".join(grant["grant_id"][:16] for grant in self._live)
             return self._block(
-                f"the grants {ids} all have this name. Withdraw all but one, or give them "
-                "different descriptions with `concordat grant amend`."
+                f"the grants {ids} all have this name. Give them different descriptions "
+                "with `concordat grant amend`."
             )
         if self._grant["status"] not in OPEN_STATUSES:
             return self._plan_closed(terms)
@@ -149,6 +162,8 @@ class GrantPlanner:
             )
         if is_old_period and not self._live:
             return self._describe_expiry()
+        if latest.valid_from_ms > max(get_time_ms(), self._grant["decided"]["time_ms"]):
+            return "it has not started yet, and an amendment would start it now. Apply it later."
         is_renewed = latest.valid_until_ms > versions[0].requested.valid_until_ms
         if is_renewed and terms.valid_until_ms < latest.valid_until_ms:
             return (
@@ -157,7 +172,9 @@ class GrantPlanner:
             )
         for version in reversed(versions):
             is_same = has_same_terms(terms, version.requested) and (
-                is_old_period or has_period(version.requested, self.body)
+                version.requested.valid_until_ms <= latest.valid_until_ms
+                if is_old_period
+                else has_period(version.requested, self.body)
             )
             if is_same and version.rejection and self._grant["grant_id"] not in self.again:
                 return (
@@ -177,13 +194,23 @@ class GrantPlanner:
             notes.append(format_status(grant))
         if grant["pending"] is None:
             current = self._comparison.latest
-            if not has_same_terms(self._comparison.terms, current):
+            requested = parse_terms(get_last_request(grant))
+            requested = replace(requested, deferred_until_ms=current.deferred_until_ms)
+            rows = self._list_rows(current, requested)
+            if rows or not has_same_terms(self._comparison.terms, current):
                 notes.append("approved in part")
+            notes += (f"{row.label}: {row.text}" for row in rows)
             if self.body.valid_until_ms not in (None, current.valid_until_ms):
                 notes.append(f"valid until {self._format_end()}, unlike in the file")
         return self._step("unchanged", note="; ".join(filter(None, notes)))
 
     def _create(self, terms: GrantRequest) -> Step:
+        for grant in self.grants:
+            if _would_be_ambiguous(terms, grant):
+                return self._block(
+                    f"requests could not tell it from the ended grant {grant['grant_id'][:16]}, "
+                    "which has other terms. Give it another description."
+                )
         earlier = [grant["grant_id"] for grant in self.grants]
         write = Write("POST", "/v1/grants", self._request_body, basis=earlier)
         note = f"{self._describe_decision()} This is a new request." if earlier else ""
@@ -199,7 +226,7 @@ class GrantPlanner:
         ]:
             raise Refused(
                 f"{' and '.join(fixed)} cannot be amended. Request a new grant under another "
-                f"description, or first run `concordat grant withdraw {self._short_id}`."
+                "description."
             )
         # The node keeps the terms that an amendment omits, so a default must be spelled out.
         complete = self.body.model_dump(exclude={*_PERIOD_MEMBERS})

@@ -9,6 +9,7 @@ import click
 import yaml
 
 from cli.api_bodies import DatasetBody, GrantRequestBody
+from cli.apply_files import is_name
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.dataset_add import fetch_entry_offer
 from cli.files import open_output_file
@@ -20,6 +21,7 @@ from cli.grant_comparison import (
     is_live,
     list_own_grants,
 )
+from cli.grant_text import HOUR_MS
 from cli.output import CommandError, ExitCode, Output, console, error_console, output_options
 from common.paths import path_exists
 from contracts.catalogue import ACCESS_LOG_DATASET
@@ -46,7 +48,7 @@ def save(
 
     Writes this department's datasets to DIRECTORY/datasets, and the requests for its grants that
     have not ended to DIRECTORY/grants, in one YAML file per dataset. Names select datasets. The
-    command exits with 1 if it has to leave out a grant whose description is empty or repeated.
+    command exits with 1 if it has to leave out a grant whose description cannot name it.
 
     \b
     concordat save sharing/
@@ -70,7 +72,7 @@ def save(
     unnamed = [
         grant_id
         for grant_id, body in requests.items()
-        if not body.description.strip() or counts[GrantName.of(body)] > 1
+        if not is_name(body.description) or counts[GrantName.of(body)] > 1
     ]
     for grant_id, body in sorted(requests.items(), key=lambda item: GrantName.of(item[1])):
         if grant_id not in unnamed:
@@ -89,8 +91,8 @@ def save(
     _write_files(files, overwrite=overwrite)
     for grant_id in unnamed:
         error_console.print(
-            f"not saved: the description of grant {grant_id[:16]} is empty or repeated. Run "
-            f"`concordat grant amend {grant_id[:16]} --description TEXT`, and save again."
+            f"not saved: the description of grant {grant_id[:16]} is empty, padded or repeated. "
+            f"Run `concordat grant amend {grant_id[:16]} --description TEXT`, and save again."
         )
     result = {"files": sorted(map(str, files)), "skipped_grants": unnamed}
     output.result(
@@ -111,12 +113,13 @@ def _build_offer(client: Client, entry: dict[str, Any]) -> dict[str, Any]:
 
 
 def _build_request(grant: dict[str, Any]) -> GrantRequestBody:
-    """Return what was requested, with a duration in place of dates, so that it fits any day."""
+    """Return what was requested. A validity of whole hours was requested as a duration."""
     if grant["rules_version"] > RULES_SUPPORTED:
         raise NewerFormatVersion("grant", "terms")
     request = get_last_request(grant)
     terms = {name: request[name] for name in GrantRequestBody.model_fields if name in request}
-    terms["valid_for_ms"] = terms.pop("valid_until_ms") - terms["valid_from_ms"]
+    if (terms["valid_until_ms"] - terms["valid_from_ms"]) % HOUR_MS == 0:
+        terms["valid_for_ms"] = terms.pop("valid_until_ms") - terms["valid_from_ms"]
     if terms["valid_from_ms"] <= max(get_time_ms(), grant["decided"]["time_ms"]):
         del terms["valid_from_ms"]
     if terms["disclosure"] == "open":

@@ -230,10 +230,12 @@ class Comparison:
         """Whether the validity period has been requested, even if a renewal has followed."""
         if has_period(self._last_request, self._body):
             return True
-        is_shortened = (self._body.valid_until_ms or 0) > self._last_request.valid_until_ms
+        end_ms = self._last_request.valid_until_ms
+        is_shortened = (self._body.valid_until_ms or 0) > end_ms
         return not is_shortened and any(
             has_period(each.requested, self._body) or has_period(each.allowed, self._body)
             for each in self._list_standing()
+            if each.allowed.valid_until_ms <= end_ms
         )
 
     def _list_standing(self) -> list[Version]:

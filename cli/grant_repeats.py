@@ -13,7 +13,9 @@ from cli.grant_comparison import (
     PAGE_ITEMS,
     Comparison,
     GrantName,
+    get_last_request,
     get_latest_terms,
+    get_time_ms,
     has_period,
     has_same_terms,
     is_live,
@@ -35,7 +37,8 @@ def skip_repeated_request(writer: Writer, body: dict[str, Any]) -> bool:
     """Report the grant that already has these terms and return True, or warn of a namesake.
 
     An emergency counts only until it is confirmed, because declaring it again is how it is
-    extended. Nor does a grant count whose quota is used up.
+    extended. Nor does a grant count whose quota is used up, or that has less than half of the
+    requested duration left: the request is then for its successor.
     """
     client, situation = writer.client, body.get("situation")
     existing = None
@@ -43,11 +46,17 @@ def skip_repeated_request(writer: Writer, body: dict[str, Any]) -> bool:
         request = _parse_body({name: value for name, value in body.items() if name != "situation"})
         namesakes = _list_namesakes(client, request, situation)
         for grant in namesakes:
-            comparison = Comparison(client, grant, request, _fetch_dataset(client, grant))
+            dataset = _fetch_dataset(client, grant)
             is_open = grant["status"] == "requested" or situation is None
             is_usable = is_open and not (grant["denial_code"] or "").endswith("-exhausted")
-            if is_usable and comparison.has_terms and comparison.has_period:
-                existing = grant
+            # While an amendment is pending, the terms in force count too.
+            states = [grant, grant | {"pending": None}] if grant["pending"] else [grant]
+            for state in states if is_usable else ():
+                comparison = Comparison(client, state, request, dataset)
+                left_ms = get_last_request(state)["valid_until_ms"] - get_time_ms()
+                is_recent = 2 * left_ms > (request.valid_for_ms or 0)
+                if is_recent and comparison.has_terms and comparison.has_period:
+                    existing = state
         for grant in namesakes if existing is None else ():
             error_console.print(
                 f"warning: grant {grant['grant_id'][:16]} has the same dataset, purpose and "

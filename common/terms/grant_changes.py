@@ -27,13 +27,15 @@ _ORDERED_TERMS = ("fields", "limits", "onward", "modes", "row_filter", "applicat
 def classify_change(grant: Grant, dataset: Dataset) -> Change | None:
     """Return what approving the pending version would change, or None if there is none.
 
-    A `renewal` changes nothing but the dates. A `narrower` version has any dates, and provably
-    allows less. Everything else is `wider`, even if it narrows some terms.
+    A `renewal` changes nothing but the dates. A `narrower` version provably allows less, whenever
+    it ends. Everything else is `wider`, even if it narrows some terms, and so is an earlier start.
     """
     if grant.pending is None:
         return None
     if grant.status == "requested":
         return "new"
+    if grant.latest_request.valid_from_ms < grant.request.valid_from_ms:
+        return "wider"
     # Another approver may have approved only a part, and then that part would take effect.
     versions = [
         _copy_terms(_DATES, source=grant.request, target=terms)

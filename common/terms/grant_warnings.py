@@ -121,6 +121,17 @@ def warn_of_other_grant(
     return Row(_("Several grants"), text, is_warning=True)
 
 
+def warn_of_emergency_in_use(_: Language, application: str) -> Row:
+    """Say that an application's first ordinary grant will take the place of its emergency."""
+    text = _(
+        "The application %(application)s uses an emergency on this dataset. After the approval, "
+        "its requests use this grant instead. Either have the application name the emergency "
+        "first, or use another application for this grant.",
+        application=application,
+    )
+    return Row(_("Several grants"), text, is_warning=True)
+
+
 def _is_false_without_null(condition: RowCondition) -> bool:
     if None in condition.values:
         return False

@@ -41,6 +41,7 @@ from node.config import load_config, parse_address
 from node.errors import ConfigInvalid, Unavailable
 from node.gateway.drafting import config_editor
 from node.replication.credentials.identity import load_genesis
+from node.replication.storage.leveldb import is_locked
 from node.roles import ROLES
 from node.system.listener import format_address
 from node.web.handlers.context import DepartmentContext
@@ -108,7 +109,7 @@ def _read_founders(base: Path, names: Sequence[str], patterns: Sequence[str]) ->
     """Return the departments of the consortium in a directory, or none if it is yet to be created.
 
     Raises:
-        ConfigInvalid: It contains other nodes, or differs from the names or patterns.
+        ConfigInvalid: It contains other nodes, is running, or differs from the names or patterns.
     """
     found = sorted(path.parent.name for path in base.glob("*/node.toml"))
     if not found:
@@ -118,6 +119,11 @@ def _read_founders(base: Path, names: Sequence[str], patterns: Sequence[str]) ->
     genesis = load_genesis(path).genesis if path_exists(path) else None
     if genesis is None or genesis.title != TITLE:
         raise ConfigInvalid(f"{base} does not contain a development consortium", remedy=remedy)
+    config = load_config(base / found[0] / "node.toml")
+    if is_locked(config.path(config.node.data)):  # its ports must stay in its node.toml files
+        raise ConfigInvalid(
+            f"{base} is already running", remedy="Stop it, or use another directory."
+        )
     founders = [entry.department for entry in genesis.departments]
     declared = genesis.resident_number.patterns if genesis.resident_number else ()
     if (names and set(names) != set(founders)) or not set(patterns) <= set(declared):

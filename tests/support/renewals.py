@@ -12,7 +12,7 @@ from typing import Any
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from cli.grant import grant as grant_commands
+from cli.main import main
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, GrantAmend, GrantReply
 from node.admin.dev import _submit
@@ -37,10 +37,8 @@ async def steward_commands(department: DepartmentContext) -> AsyncIterator[Comma
         serving = asyncio.create_task(server.serve())
 
         async def run_command(line: str) -> Result:
-            words = [*shlex.split(line), *access]
-            return await asyncio.to_thread(
-                CliRunner().invoke, grant_commands, words, catch_exceptions=False
-            )
+            words = ["grant", *shlex.split(line), *access]
+            return await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
 
         try:
             yield run_command

@@ -328,6 +328,7 @@ async def _write_dataset(
             warnings=warnings,
             refusals=list(check.refusals),
             unchanged=unchecked == stored and _is_published(department, body, description),
+            has_source=department.sources.for_dataset(offer.name) is not None,
         )
     if unchecked != stored:
         await store.put(offer.name, unchecked)

@@ -283,6 +283,8 @@ async def _list_candidates(
             return [earlier]
     held = await list_held_grants(department, dataset, name)
     counted = [each for each in held if is_counted(each.grant)]
+    if name.description == "":  # an unset variable must not name an emergency
+        counted = [each for each in counted if each.grant.emergency is None]
     if not counted:
         return await _list_closest(department, token, dataset, name)
     ordinary = [each for each in counted if each.grant.emergency is None]
@@ -300,7 +302,7 @@ async def _list_closest(
     """Return grants whose denial says what is missing, or raise Problem if there is none."""
     view, consumer = department.node.view(), department.name
     held = await list_held_grants(department, dataset, GrantName(token.application))
-    if name.description is not None:
+    if name.description:
         same = [each.grant for each in held if each.terms.description == name.description]
         described = await list_held_grants(department, dataset, name)
         if closest := [each.grant for each in described[-1:]] or same:

@@ -34,6 +34,7 @@ class GrantVersion(NamedTuple):
     requested: GrantRequest
     allowed: GrantRequest
     approval: StoredRecord | None = None
+    is_refused: bool = False
 
 
 def get_requested_terms(record: StoredRecord) -> GrantRequest:
@@ -53,7 +54,7 @@ def list_versions(view: LedgerView, grant: Grant) -> list[GrantVersion]:
             terms = get_requested_terms(record)
             versions.append(GrantVersion(len(versions) + 1, record.record_id, terms, terms))
         elif kind in _DISCARDING_KINDS:
-            versions[-1] = versions[-1]._replace(approval=None)
+            versions[-1] = versions[-1]._replace(approval=None, is_refused=kind != "grant.retract")
         elif kind in _APPROVAL_KINDS:
             last = versions[-1]
             is_complete = last.number <= grant.version and grant.status != "requested"

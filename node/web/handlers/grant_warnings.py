@@ -3,7 +3,12 @@
 from collections.abc import Mapping, Sequence
 
 from common.i18n import Language
-from common.terms.grant_warnings import Distinction, list_warnings, warn_of_other_grant
+from common.terms.grant_warnings import (
+    Distinction,
+    list_warnings,
+    warn_of_emergency_in_use,
+    warn_of_other_grant,
+)
 from common.terms.rows import Row
 from contracts.catalogue import get_dataset
 from contracts.emergencies import EmergencyConfirm, EmergencyStart
@@ -14,7 +19,7 @@ from ledger.records import Record
 from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_choice import is_counted, list_differences
+from node.web.handlers.grant_choice import is_counted, list_differences, list_held_grants
 from node.web.handlers.grant_directory import GrantName
 from node.web.handlers.grant_versions import (
     GrantVersion,
@@ -124,8 +129,27 @@ async def list_choice_warnings(
             if before and before[0] >= found[0]:
                 continue
         if found:
-            rows.append(warn_of_other_grant(language, application, *found, is_emergency))
+            distinction, other = found
+            if is_emergency and distinction == Distinction.DESCRIPTION and not terms.description:
+                distinction = Distinction.GRANT_ID
+            rows.append(
+                warn_of_other_grant(language, application, distinction, other, is_emergency)
+            )
+        elif not is_emergency and await _depends_on_emergency(department, terms, name):
+            rows.append(warn_of_emergency_in_use(language, application))
     return rows
+
+
+async def _depends_on_emergency(
+    department: DepartmentContext, terms: GrantRequest, name: GrantName
+) -> bool:
+    """Return whether an emergency is in force for an application that has had no other grant."""
+    held = await list_held_grants(department, terms.dataset_name, name)
+    counted = [grant for grant, _ in held if is_counted(grant)]
+    now_ms = department.node.ledger_clock.now_ms()
+    return all(grant.emergency for grant in counted) and any(
+        grant.status == "approved" and now_ms < grant.end_ms for grant in counted
+    )
 
 
 def _find_rival(

@@ -73,8 +73,8 @@ PROBLEMS: dict[str, ErrorCode] = {
     "ambiguous-grant": InvalidRequest(
         "The node does not choose between grants with different terms, even if some have ended.",
         "Name the grant's description (`description`, `--description` or the header "
-        "Concordat-Description), its purpose or its ID. If a grant was a mistake and has not been "
-        "used, a steward can withdraw it.",
+        "Concordat-Description), its purpose or its ID. If grants share a description, a steward "
+        "can give one another with `concordat grant amend`, or withdraw one that was never used.",
         status=409,
     ),
     "row-filter-changed": InvalidRequest(

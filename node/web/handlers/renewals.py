@@ -10,7 +10,7 @@
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -30,7 +30,10 @@ from node.errors import Unavailable, describe_unavailable
 from node.replication.runtime.node import Wait
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.context import DepartmentContext
+from node.web.handlers.grant_choice import list_held_grants
 from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grant_directory import GrantName
+from node.web.handlers.grant_versions import list_versions
 from node.web.handlers.grants import get_amendment_start_ms
 from node.web.handlers.ledger_reads import require_read_barrier
 from node.web.handlers.problems import Problem
@@ -59,9 +62,11 @@ OBSTACLES = {
     "my-data": N_("The nodes renew the grants for My data themselves."),
     "not-approved": N_("It has not been approved yet."),
     "not-started": N_("It has not started yet, and a renewal would start it now."),
+    "replaced": N_("It has expired, and another grant with this description has taken its place."),
     "amendment-pending": N_("Another version awaits a decision. Wait for it, or retract it."),
     "version-changed": N_("The version that you were shown has been replaced or discarded."),
     "question-open": N_("The consumer has yet to answer a question."),
+    "refused-before": N_("An earlier version was refused, so this one needs its own decision."),
     "new": N_("It is a new request, which needs its own decision."),
     "narrower": N_("It narrows the terms, which needs its own decision."),
     "wider": N_("It widens or changes the terms, which needs its own decision."),
@@ -93,7 +98,7 @@ class RenewalResult:
     warnings: tuple[str, ...] = ()
 
 
-_Evaluate = Callable[[Grant, int], GrantAmend | GrantApprove | str]
+_Evaluate = Callable[[Grant, int], Awaitable[GrantAmend | GrantApprove | str]]
 """Returns the record for a grant at a version, or a key of `REASONS`."""
 
 
@@ -113,7 +118,7 @@ async def request_renewals(
         until_ms: The new end of all of them.
     """
 
-    def evaluate(grant: Grant, version: int) -> GrantAmend | str:
+    async def evaluate(grant: Grant, version: int) -> GrantAmend | str:
         view, now_ms = department.node.view(), department.node.ledger_clock.now_ms()
         reason = find_request_obstacle(view, grant, department.name, now_ms=now_ms)
         if reason == "amendment-pending" and grant.latest_request.valid_until_ms == until_ms:
@@ -125,12 +130,30 @@ async def request_renewals(
             return "already-renewed"
         if grant.version != version:
             return "version-changed"
+        if grant.end_ms <= now_ms and await _is_replaced(department, grant, now_ms):
+            return "replaced"
         from_ms = get_amendment_start_ms(department, grant, until_ms)
         dates = {"valid_from_ms": from_ms, "valid_until_ms": until_ms}
         return GrantAmend(grant.grant_id, msgspec.structs.replace(grant.request, **dates))
 
     options = WriteOptions(wait=wait, dry_run=dry_run, key=None)
     return await _write_all(department, token, options, versions, evaluate)
+
+
+async def _is_replaced(department: DepartmentContext, grant: Grant, now_ms: int) -> bool:
+    """Return whether a renewal would move an application from a newer grant back to this one."""
+    terms = grant.request
+    for application in terms.applications or (None,):
+        name = GrantName(application, terms.purpose, terms.description)
+        if any(
+            other.status == "approved"
+            and other.emergency is None
+            and other.requested.height > grant.requested.height
+            and other.end_ms > now_ms
+            for other, _ in await list_held_grants(department, terms.dataset_name, name)
+        ):
+            return True
+    return False
 
 
 def find_request_obstacle(
@@ -164,7 +187,7 @@ async def approve_renewals(
         versions: The pending version that the steward has seen, by the grant's full ID.
     """
 
-    def evaluate(grant: Grant, version: int) -> GrantApprove | str:
+    async def evaluate(grant: Grant, version: int) -> GrantApprove | str:
         view, now_ms = department.node.view(), department.node.ledger_clock.now_ms()
         reason = find_approval_obstacle(view, grant, department.name, version, now_ms=now_ms)
         return reason or GrantApprove(grant.grant_id, version)
@@ -196,6 +219,10 @@ def find_approval_obstacle(
         return "already-approved"
     if (change := classify_change(grant, get_grant_dataset(view, grant))) != "renewal":
         return change
+    if version > grant.version + 1 and any(
+        each.is_refused for each in list_versions(view, grant)[grant.version :]
+    ):
+        return "refused-before"
     return "suspended" if grant.status == "suspended" else None
 
 
@@ -252,7 +279,7 @@ async def _write_one(
     try:
         grant = get_visible_grant(department, token, grant_id)
         result = partial(result, grant=grant)
-        body = evaluate(grant, version)
+        body = await evaluate(grant, version)
         if isinstance(body, str):
             return result(outcome="unchanged" if body in ALREADY_DONE else "skipped", reason=body)
         if isinstance(body, GrantAmend):

@@ -75,7 +75,7 @@ def test_second_run_changes_nothing(
     assert "registry must decide" in consumer.apply(terms, "--dry-run")["note"]
     part = {"fields": ["id_number"], "row_filter": [{"field": "children", "values": ["1"]}]}
     provider.act(grant_id, "approve", part | {"valid_until_ms": get_time_ms() + 9 * DAY_MS})
-    assert consumer.apply(terms, "--dry-run")["note"] == "approved in part"
+    assert "approved in part; Fields: id_number;" in consumer.apply(terms, "--dry-run")["note"]
     consumer.run("grant", "amend", grant_id, "--days", 200)
     consumer.apply(terms, "--dry-run")
     provider.act(grant_id, "approve")
@@ -179,6 +179,64 @@ def test_file_does_not_undo_a_renewal(consumer: Steward, provider: Steward, term
         assert "undo a renewal" in consumer.apply(body, status=1)["note"]
     consumer.apply(dated | WIDER)
     assert consumer.get(f"/v1/grants/{grant_id}")["pending"]["request"]["valid_until_ms"] == end_ms
+
+
+def test_reverted_duration_is_requested_again(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    grant_id = grant(consumer, provider, terms)
+    consumer.apply(terms | {"valid_for_ms": DAY_MS})
+    provider.act(grant_id, "approve")
+    assert [consumer.apply(terms)["action"] for _ in range(2)] == ["change", "unchanged"]
+
+
+def test_period_that_the_provider_cut_is_noted_and_not_requested_again(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    grant_id = grant(consumer, provider, terms, {"valid_until_ms": get_time_ms() + DAY_MS})
+    assert "approved in part; Valid" in consumer.apply(terms)["note"]
+    assert [consumer.apply(terms | WIDER)["action"] for _ in range(2)] == ["change", "unchanged"]
+    provider.act(grant_id, "approve")
+    assert consumer.apply(terms | WIDER)["action"] == "unchanged"
+
+
+def test_retracted_renewal_blocks_no_other_change(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    grant_id = grant(consumer, provider, terms)
+    consumer.run("grant", "amend", grant_id, "--days", 200)
+    consumer.act(grant_id, "retract")
+    consumer.run("grant", "amend", grant_id, "--add-field", "children")
+    provider.act(grant_id, "approve")
+    assert consumer.apply(terms)["action"] == "change"
+
+
+def test_change_does_not_start_a_grant_early(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    terms |= {"valid_from_ms": get_time_ms() + 200 * DAY_MS}
+    grant(consumer, provider, terms)
+    assert "not started" in consumer.apply(terms | WIDER, status=1)["note"]
+
+
+def test_successor_that_no_request_could_name_is_blocked(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    terms |= {"applications": ["kiosk"]}
+    grant_id = grant(consumer, provider, terms)
+    provider.act(grant_id, "revoke")
+    other = terms | {"legal_basis": "dpv:PublicInterest"}
+    step = consumer.apply(other, "--request-again", grant_id, status=1)
+    assert "another description" in step["note"]
+
+
+def test_saved_file_keeps_a_fixed_end(consumer: Steward, provider: Steward, terms: Body) -> None:
+    dated = until(terms, 30)
+    dated["valid_until_ms"] += 60_000
+    grant(consumer, provider, dated)
+    consumer.run("save", consumer.folder / "saved", f"registry/{terms['dataset']}")
+    [file] = (consumer.folder / "saved").rglob("*.yaml")
+    assert f"valid_until_ms: {dated['valid_until_ms']}" in file.read_text()
 
 
 def test_moved_deferral_is_no_difference(consumer: Steward, provider: Steward, terms: Body) -> None:
@@ -291,8 +349,10 @@ def test_service_and_grant_on_it(consumer: Steward, provider: Steward, terms: Bo
         "sharing": "open",
     }
     request = terms | {"dataset": service["name"], "fields": ["get_tree"]}
+    assert "has no source" in consumer.apply(service, status=3)["message"]
     for steward, body in ((provider, service), (consumer, request)):
-        assert [steward.apply(body)["action"] for _ in range(2)] == ["create", "unchanged"]
+        actions = [steward.apply(body, "--skip-source-check")["action"] for _ in range(2)]
+        assert actions == ["create", "unchanged"]
     for _ in range(2):
         provider.run("dataset", "declare", service["name"], "--operation=*", "--parameter=page")
     assert provider.get(f"/v1/datasets/registry/{service['name']}")["version"] == 2
@@ -317,9 +377,21 @@ def test_repeated_request_names_the_grant(
     grant_id = first["record_id"]
     provider.act(grant_id, "approve", {"fields": ["id_number"]})
     assert f"grant {grant_id}: approved" in consumer.run(*request).stdout
+    consumer.run("grant", "amend", grant_id, "--add-application=other")
+    assert f"grant {grant_id}: approved" in consumer.run(*request).stdout
     assert len(list_grants(consumer, terms)) == 1
     assert grant_id[:16] in consumer.run(*request, "--field=children").stderr
     assert len(list_grants(consumer, terms)) == 2
+
+
+def test_request_near_the_end_asks_for_a_successor(
+    consumer: Steward, provider: Steward, terms: Body, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = ["grant", "request", *build_options(terms), "--json"]
+    first = json.loads(consumer.run(*request).stdout)["record_id"]
+    provider.act(first, "approve")
+    travel(monkeypatch, 330)
+    assert json.loads(consumer.run(*request).stdout)["record_id"] != first
 
 
 def test_repeated_emergency_is_declared_again_only_once_confirmed(

@@ -38,6 +38,8 @@ def test_city_restarts_although_its_former_ports_are_taken(tmp_path):
     with run_city(tmp_path, *OPTIONS) as city:
         assert sorted(city["urls"]) == sorted(NAMES)
         assert list_datasets(city, "tax", city["tokens"]["tax"]["steward"]) == []
+        assert "already running" in refuse(tmp_path)
+        assert city["urls"]["tax"].endswith(load_config(tmp_path / "tax/node.toml").http.listen)
         store = TokenStore(tmp_path / "portal" / "tokens.json")
         token = store.add(name="heating", role="app", expires_at_ms=4_000_000_000_000)
     number = load_genesis(tmp_path / "tax" / "genesis.json").genesis.resident_number

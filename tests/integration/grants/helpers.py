@@ -2,9 +2,12 @@
 
 import re
 from datetime import UTC
+from functools import partial
 from html import unescape
+from typing import Any
 from unittest.mock import patch
 
+import pytest
 from click.testing import CliRunner
 from support.api_caller import Caller
 from support.console_client import ConsoleClient, is_confirmation
@@ -15,6 +18,7 @@ from contracts.grants import (
     Grant,
     get_grant,
 )
+from node.replication.runtime.node import Node
 from node.web.handlers.context import DepartmentContext
 
 
@@ -57,3 +61,19 @@ async def wait_for_decision(department: DepartmentContext, grant_id: bytes) -> G
         if known is not None and known.pending is None:
             return known
     raise AssertionError("the node stopped")
+
+
+def lag_until_read_barrier(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hold back the messages to a node's replica until it starts a read barrier."""
+    held: list[tuple[Any, ...]] = []
+    patches = pytest.MonkeyPatch()
+
+    async def catch_up(*, timeout_s: float) -> int | None:
+        patches.undo()
+        for message in held:
+            node._driver.feed(partial(node.replica.receive, *message))
+        return await node.read_barrier(timeout_s=timeout_s)
+
+    monkeypatch.setattr(Node, "cut_off_reason", None)  # however slow the test is
+    patches.setattr(node.replica, "receive", lambda *message: held.append(message))
+    patches.setattr(node, "read_barrier", catch_up)

@@ -59,6 +59,12 @@ async def second_grant_is_announced(pair: Pair, consumer: Caller, provider: Call
     emergency = {"situation": "a flood", "valid_for_ms": 60_000, "limits": {"exchanges_max": 1}}
     warning = await preview(consumer, "/v1/emergencies", REQUEST | emergency)
     assert "uses the emergency only if it names the description" in warning
+    warning = await preview(consumer, "/v1/emergencies", REQUEST | emergency | {"description": ""})
+    assert "uses the emergency only if it names the grant’s ID" in warning
+    rescue = REQUEST | {"applications": ["rescue"]}
+    emergency_id, _ = await post(pair, consumer, "/v1/emergencies", rescue | emergency)
+    await post(pair, provider, f"/v1/emergencies/{emergency_id}/confirm", None)
+    assert "use this grant instead" in await preview(consumer, "/v1/grants", rescue)
 
     grant_id, warning = await post(pair, consumer, "/v1/grants", REQUEST | {"applications": ["a"]})
     assert not warning

@@ -1,7 +1,6 @@
 """A grant works at once on a node that has not received its latest records yet."""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -16,6 +15,7 @@ from support.residents import ADA
 from support.sibling_cluster import DESK, FIRST, SECOND_DESK, Siblings, run
 
 from contracts.grants import GrantAmend, GrantApprove
+from integration.grants.helpers import lag_until_read_barrier
 from node.admin.dev import _submit
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 from node.replication.runtime.node import Node
@@ -26,22 +26,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def no_background_read_barriers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AccessTableUpdater, "run", AsyncMock(return_value=None))
-
-
-def lag_until_read_barrier(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hold back the messages to a node's replica until it starts a read barrier."""
-    held: list[tuple[Any, ...]] = []
-    patches = pytest.MonkeyPatch()
-
-    async def catch_up(*, timeout_s: float) -> int | None:
-        patches.undo()
-        for message in held:
-            node._driver.feed(partial(node.replica.receive, *message))
-        return await node.read_barrier(timeout_s=timeout_s)
-
-    monkeypatch.setattr(Node, "cut_off_reason", None)  # however slow the test is
-    patches.setattr(node.replica, "receive", lambda *message: held.append(message))
-    patches.setattr(node, "read_barrier", catch_up)
 
 
 def build_lookup(grant_id: str) -> dict[str, Any]:

@@ -5,13 +5,14 @@ import json
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from msgspec.structs import replace
 from support import node_pair
 from support.api_caller import Caller
 from support.grant_variants import DESCRIPTION, OFFER
+from support.node_pair import create_grant
 from support.renewals import Season, read_outcomes, run, steward_commands
 from support.runbook_commands import page_section
 
@@ -27,6 +28,8 @@ from node.admin import dev
 from node.admin.dev import _submit
 from node.web.handlers import renewals
 from node.web.handlers.problems import Problem
+from node.web.handlers.schemas.sharing import DryRunResult
+from node.web.tokens import Token
 
 pytestmark = pytest.mark.slow
 
@@ -180,6 +183,44 @@ def test_grants_that_do_not_qualify_are_skipped(tmp_path: Path) -> None:
         await check(Caller(consumer, "steward"), "renew", expected, valid_until_ms=too_late)
         del season.ids["unknown"]
         assert await season.list_pending() == {"new", "asked", "paused"}
+
+    run(tmp_path, scenario)
+
+
+def test_bulk_decisions_neither_start_a_grant_early_nor_override_a_refusal(tmp_path: Path) -> None:
+    async def scenario(season: Season) -> None:
+        await season.add("future", valid_from_ms=season.now_ms + DAY_MS)
+        await season.add("refused", "retracted")
+        await season.amend("future", valid_from_ms=season.now_ms)
+        for name in ("refused", "retracted"):
+            await season.amend(name)
+        refusal = GrantReply(season.ids["refused"], "no longer needed", 2)
+        await _submit(season.pair.provider, "grant.refuse", refusal, None)
+        for name in ("refused", "retracted"):
+            await season.amend(name)
+        versions = {"future": 2, "refused": 3, "retracted": 3}
+        provider = Caller(season.pair.provider, "steward")
+        outcomes = await post(provider, "approve-renewals", season, versions)
+        assert outcomes == {"future": "wider", "refused": "refused-before", "retracted": "done"}
+
+    run(tmp_path, scenario)
+
+
+def test_replaced_grant_is_not_revived(tmp_path: Path) -> None:
+    async def scenario(season: Season) -> None:
+        await season.add("replaced", "lapsed")
+        await create_grant(season.pair, description="replaced", fields=("id_number",))
+        clock, later_ms = season.pair.consumer.node.ledger_clock, season.now_ms + 30 * DAY_MS
+        with (
+            patch.object(type(clock), "now_ms", return_value=later_ms),
+            patch.object(renewals, "write", AsyncMock(return_value=DryRunResult(allowed=True))),
+        ):
+            versions = {season.ids[name].hex(): 1 for name in ("replaced", "lapsed")}
+            token = Token("steward", "steward", "", later_ms + 1)
+            results = await renewals.request_renewals(
+                season.pair.consumer, token, versions, until_ms=later_ms + DAY_MS, dry_run=True
+            )
+        assert [each.reason or each.outcome for each in results] == ["replaced", "ready"]
 
     run(tmp_path, scenario)
 

@@ -16,8 +16,8 @@ from support.sibling_cluster import FIRST, SECOND_DESK, Siblings, run
 
 from contracts.grants import GrantApprove, PartialApproval
 from contracts.row_filters import RowCondition, digest_row_filter
-from integration.grants.test_grant_choice import CALLS, Application
-from integration.grants.test_new_grant_on_siblings import lag_until_read_barrier
+from integration.grants.application import CALLS, Application
+from integration.grants.helpers import lag_until_read_barrier
 from node.gateway.exchange.consumer.client import Consumer
 from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater
 

@@ -58,7 +58,7 @@ def test_what_save_writes_is_read_back() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("name", ["a.yaml", "A.JSON"])
+@pytest.mark.parametrize("name", ["a.yaml", "a.yml.txt", "A.JSON"])
 def test_encodings_and_line_endings(tmp_path: Path, encoding: str, name: str) -> None:
     text = f"---\n# nothing\n---\n{REQUEST}---\n{json.dumps([DATASET])}\n---\n"
     if name == "A.JSON":
@@ -88,7 +88,11 @@ BOMB = "a: &a0 [x, x]\n" + "".join(f"k{n}: &a{n + 1} [*a{n}, *a{n}]\n" for n in 
         (REQUEST.replace("[name]", "\n- name\n- Born"), "a.yaml:7: fields[1]: Value should be a"),
         (REQUEST.replace("provider", "#"), "a.yaml:2: provider: Field required"),
         (f"{REQUEST}valid_for_ms: 1\nvalid_until_ms: 2", "mutually exclusive"),
-        (f"{REQUEST}\tonward: true", "a.yaml:7: "),
+        (f"{REQUEST}limits:\n\trows_max: 1", "a.yaml:8: indent with spaces"),
+        (f"{REQUEST}limits:", "a.yaml:7: limits: it needs members"),
+        (f"{REQUEST}valid_until_ms: 2028-03-31", "Unix time in milliseconds"),
+        (f"{REQUEST}row_filter: [{{field: name, values: [Null]}}]", "or quote the text Null"),
+        (REQUEST.replace("供暖补贴", "'rent '"), "a.yaml:6: description: it names the grant"),
         (f"{REQUEST}[a]: b", "a.yaml:7: a key must be text"),
         (f"{REQUEST}<<: b", "<< needs an alias"),
         (f"{REQUEST}onward: *none", "a.yaml:7: "),

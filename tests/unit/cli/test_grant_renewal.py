@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner, Result
 
-from cli.grant import grant
+from cli.main import main
 from node.web.handlers.serializers import grant_view
 from unit.contracts.builders import amendment
 from unit.contracts.harness import Scenario
@@ -30,8 +30,8 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def run(line: str) -> Result:
-    words = [*line.split(), "--url", "http://node", "--token", "cct_x"]
-    return CliRunner().invoke(grant, words, catch_exceptions=False)
+    words = ["grant", *line.split(), "--url", "http://node", "--token", "cct_x"]
+    return CliRunner().invoke(main, words, catch_exceptions=False)
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from unit.contracts.harness import PROVIDER, Scenario
 TERMS = build_full_request(START_MS)
 
 EXPECTED = {
-    "valid_from_ms": ("renewal", "renewal"),
+    "valid_from_ms": ("renewal", "wider"),
     "valid_until_ms": ("renewal", "renewal"),
     "limits.exchanges_max": ("wider", "narrower"),
     "limits.rows_max": ("wider", "narrower"),

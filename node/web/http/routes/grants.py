@@ -149,16 +149,18 @@ def list_grants(
         Change | None, Query(description="only grants with this `pending.change`")
     ] = None,
     ends_before_ms: Annotated[
-        int | None, Query(description="only grants whose `end_ms` is at most this")
+        int | None, Query(ge=0, lt=2**63, description="only grants whose `end_ms` is at most this")
     ] = None,
     ends_after_ms: Annotated[
-        int | None, Query(description="only grants whose `end_ms` is later")
+        int | None, Query(ge=0, lt=2**63, description="only grants whose `end_ms` is later")
     ] = None,
     used_since_ms: Annotated[
-        int | None, Query(description="only grants whose `last_used_ms` is at least this")
+        int | None,
+        Query(ge=0, lt=2**63, description="only grants whose `last_used_ms` is at least this"),
     ] = None,
     unused_since_ms: Annotated[
-        int | None, Query(description="only grants whose `last_used_ms` is earlier, or null")
+        int | None,
+        Query(ge=0, lt=2**63, description="only grants whose `last_used_ms` is earlier, or null"),
     ] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
