@@ -11,8 +11,8 @@ from common.terms.rows import Row
 from contracts.grants import GrantRequest
 from contracts.row_filters import RowCondition
 
-AMBIGUITY_CODE = "ambiguous-grant"
-"""Every warning that an application's requests will be ambiguous contains this error code."""
+WAY_OUT = "use another application for this grant."
+"""In English, this ends every warning that a grant will disturb a running application."""
 
 
 class Distinction(IntEnum):
@@ -94,7 +94,7 @@ def warn_of_other_grant(
         Distinction.DESCRIPTION: _("the description"),
         Distinction.GRANT_ID: _("the grant’s ID"),
     }[distinction]
-    values = {"application": application, "what": what, "code": AMBIGUITY_CODE}
+    values = {"application": application, "what": what, "code": "ambiguous-grant"}
     values["other"] = _.quote(other.description) if other.description else other.purpose
     if is_emergency:
         text = _(
