@@ -138,6 +138,11 @@ class ConnectionPool:
         if error is not None:
             raise ConnectionFailed(error)
 
+    def warm_up(self) -> None:
+        """Open a connection for later use, if that is possible."""
+        with suppress(ConnectionFailed, ConnectionsBusy), self.connect(BUSY_WAIT_S_MAX):
+            pass
+
     def recycle(self) -> None:
         """Use only new connections from now on, which may lead to another server."""
         self._recycled_s = time.monotonic()

@@ -3,7 +3,8 @@
 1. Passwords are compared, not the names of their files. The URL includes the user and all options,
    so sources with different TLS settings never share a connection.
 2. If the password changes for all sources of a pool, the pool stays, and its open connections keep
-   serving until the database has the new password too. Otherwise the source changes pools.
+   serving until the database has the new password too. Otherwise the source changes pools. If that
+   pool is new, its first connection is opened with the old password, to the same end.
 3. A pool is closed with its last source.
 
 This module does not import SQLAlchemy, so that a node without databases need not.
@@ -48,9 +49,12 @@ class Databases:
             if database is None:
                 if previous and previous.has_changed_to(password):
                     database = self._by_login.pop((handle.url, previous.password))
-                    database.password = password
+                elif previous:
+                    database = _Database(handle.create_driver, previous.password)
+                    database.driver.pool.warm_up()
                 else:
                     database = _Database(handle.create_driver, password)
+                database.password = password
                 self._by_login[handle.url, password] = database
             database.set_handles(database.handles | {handle})
             if previous not in (None, database):

@@ -194,6 +194,28 @@ def test_separate_password_files_are_rotated_one_by_one(node: Node) -> None:
     node.wait_for_sessions(lambda sessions: len(sessions) == 1)
 
 
+@pytest.mark.parametrize("is_database_first", [False, True])
+def test_separate_password_files_are_rotated_without_a_failure(
+    node: Node, is_database_first: bool
+) -> None:
+    files, sources = ["a", "b", "c"], []
+    for file in files:
+        node.write_password("old", file)
+        sources.append(node.open(password_file=file))
+    assert all(map(is_served, sources))
+    if is_database_first:
+        node.change_password("new")
+    for file, source in zip(files, sources, strict=True):
+        node.write_password("new", file)
+        with suppress(SourceNotReached):  # the health check may come at any time
+            source.check_access()
+        assert all(map(is_served, sources))
+    node.change_password("new")
+    node.databases.reconnect()
+    assert all(map(is_served, sources))
+    node.wait_for_sessions(lambda sessions: len(sessions) == 1)
+
+
 def test_pool_is_closed_with_its_last_source(node: Node) -> None:
     first, second = node.open(), node.open("cars")
     with pytest.raises(ConfigInvalid):  # a reload that fails halfway
