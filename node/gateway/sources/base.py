@@ -18,7 +18,7 @@ from itertools import chain
 from typing import Any, Protocol
 
 from common.identifiers import BLANKS, NumberFormat
-from contracts.access_modes import naming_conditions
+from contracts.access_modes import named_subjects, naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
 from node.gateway.sources.coercion import (
@@ -50,6 +50,9 @@ LOCAL_CONCURRENCY, DATABASE_CONCURRENCY, HTTP_CONCURRENCY = 4, 16, 64
 
 CONCURRENCY_MAX = 256
 """The highest `concurrency_max` of a source."""
+
+LOOKUP_SUBJECTS_MAX = 16
+"""Maximum number of data subjects in a short lookup. A thousand occupy a thread for seconds."""
 
 PROBE_TIMEOUT_S = 5.0
 """Timeout for probing or sampling a source, in seconds."""
@@ -740,6 +743,15 @@ def fetch_pages(
             return
         size = max(1, sum(map(sys.getsizeof, chain.from_iterable(page))))
         page_rows = max(1, min(2 * page_rows, PAGE_ROWS_MAX, page_rows * PAGE_BYTES // size))
+
+
+def is_short_lookup(fields: Sequence[SourceField], query: Query) -> bool:
+    """Tell lookups from searches, which must not take all of a source's slots or connections."""
+    if any(each.is_subject for each in (*query.published, *required_fields(fields, query))):
+        return 0 < len(named_subjects(query)) <= LOOKUP_SUBJECTS_MAX
+    # Without personal data, a lookup is a query for one value, such as a company number.
+    own = [each for each in query.conditions if each not in query.row_filter]
+    return any(each.operator == "=" and not each.tests_null for each in own)
 
 
 def choose_row_limit(query: Query, rows_max: int, *, is_exact: bool) -> int | None:

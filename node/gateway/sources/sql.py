@@ -66,6 +66,7 @@ from node.gateway.sources.base import (
     convert_and_filter,
     describe_row,
     find_column,
+    is_short_lookup,
     required_fields,
 )
 from node.gateway.sources.digests import LocalFile
@@ -253,7 +254,9 @@ class SqlSource(Source):
             order = tuple(required) if limit or is_in_order else ()
             if self._dialect == "sqlite":  # it may ignore the order of a subquery without a limit
                 limit = limit or UNLIMITED
-        workload = _classify(query, order)
+        workload: Workload = "lookup" if is_short_lookup(fields, query) else "search"
+        if order == "export" and _CANCELLED.get() is not None:
+            workload = "export"
         read = partial(self._read, table, predicates, limit, order=order, workload=workload)
         read_again = partial(read, workload="sample")  # an export must not wait for its own end
         with self._run_unless_empty(partial(read, names), table, names, subjects, timeout_s) as raw:
@@ -820,14 +823,6 @@ def _try_without_test[Item](
             yield result
     except SourceNotReached as error:  # the first statement did reach it
         raise SourceUnavailable(str(error), cause=error.cause) from None
-
-
-def _classify(query: Query, order: _Order) -> Workload:
-    """Tell lookups from searches, so that a table's slow searches do not delay its lookups."""
-    if order == "export" and _CANCELLED.get() is not None:
-        return "export"
-    has_key = any(each.operator == "=" for each in query.conditions if each not in query.row_filter)
-    return "lookup" if has_key or naming_conditions(query) else "search"
 
 
 def _parse_first_row(chunk: bytes, *, width: int) -> Sequence[str]:

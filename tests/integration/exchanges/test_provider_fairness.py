@@ -26,15 +26,13 @@ from node.config import load_config
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.consumer.data_response import DataResponse
 from node.gateway.exchange.errors import ExchangeRefused
-from node.gateway.exchange.provider.query_adapter import SHORT_QUERY_SUBJECTS_MAX, QueryAdapter
-from node.gateway.sources.base import Source
+from node.gateway.exchange.provider.query_adapter import QueryAdapter
+from node.gateway.sources.base import LOOKUP_SUBJECTS_MAX, Source
 from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
-LONG_LIST = {
-    "id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_QUERY_SUBJECTS_MAX + 1)]}
-}
+LONG_LIST = {"id_number": {"in": [f"SYN-{number:04}" for number in range(LOOKUP_SUBJECTS_MAX + 1)]}}
 
 SLOTS = 4
 NAMES = ("registry", "service-desk", "tax-office")
@@ -126,7 +124,7 @@ def get_source(pair: Pair) -> Source:
 def test_data_subject_lookup_is_not_blocked_by_long_application_queries(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         get_source(pair).concurrency_max = SLOTS
-        with stall_reads(named_min=SHORT_QUERY_SUBJECTS_MAX + 1):
+        with stall_reads(named_min=LOOKUP_SUBJECTS_MAX + 1):
             lists = [asyncio.ensure_future(pair.exchange(LONG_LIST)) for _ in range(2 * SLOTS)]
             await wait_until_reading(pair, SLOTS - 1)
             with closing(await pair.exchange(ONE)) as received:

@@ -23,13 +23,11 @@ from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
+    is_short_lookup,
 )
 from node.gateway.sources.nested_values import is_nested
 from node.gateway.sources.ordering import read_in_order
 from node.system import tracing
-
-SHORT_QUERY_SUBJECTS_MAX = 16
-"""Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
 
 ACCESS_LOG_TIMEOUT_S = 20.0
 """Time to prove one period of an access log, which takes about 1 ms of CPU time per grant."""
@@ -72,11 +70,7 @@ class QueryAdapter(Adapter):
         self.named = self._collector.named
         self.subjects = self._collector.subjects
         self.may_find_others = self._collector.may_find_others
-        # Without personal data, a lookup is a query for one value, such as a company number.
-        is_key_lookup = not accessed and any(
-            each.operator == "=" and not each.tests_null for each in query.conditions
-        )
-        if is_key_lookup or 0 < len(self.named) <= SHORT_QUERY_SUBJECTS_MAX:
+        if is_short_lookup(fields, replace(self._filtered_query, row_filter=row_filter)):
             self.workload = "short"
 
     def _get_timeout_s(self, limits: LimitsSection) -> float:

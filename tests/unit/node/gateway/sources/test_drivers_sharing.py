@@ -13,9 +13,10 @@ import sqlalchemy
 from support import databases
 from support.write_load import wait_for
 
-from contracts.catalogue import Query, SourceField
+from contracts.catalogue import Condition, Query, SourceField
 from node.errors import ConfigInvalid
 from node.gateway.sources.base import (
+    LOOKUP_SUBJECTS_MAX,
     UNLIMITED,
     Source,
     SourceBusy,
@@ -104,13 +105,13 @@ class Node(ExitStack):
         lock = "LOCK TABLE cars" if self.server.is_postgresql else "LOCK TABLES cars WRITE"
         stack.enter_context(engine.connect()).exec_driver_sql(lock)
 
-    def hold_connections(self, source: Source) -> int:
+    def hold_connections(self, source: Source, **read: Any) -> int:
         """Start reads until no more are admitted, and return their number."""
-        held = 0
+        held, read = 0, READ | read | {"timeout_s": 1.0}
         source.describe()
         with suppress(SourceBusy):
             while True:
-                next(self.enter_context(closing(source.stream(**READ | {"timeout_s": 1.0}))))
+                next(self.enter_context(closing(source.stream(**read))))
                 held += 1
         return held
 
@@ -256,6 +257,30 @@ def test_limit_follows_the_settings_of_any_source(
     assert is_served(second)
     second.check_access()
     node.wait_for_sessions(lambda sessions: len(sessions) == held + 1)
+
+
+PERSON, CITY = SourceField("id", "text", "local"), SourceField("city", "text")
+
+
+@postgresql_only
+@pytest.mark.parametrize(
+    "condition",
+    [
+        Condition(CITY, "=", "Hill"),
+        Condition(PERSON, "in", tuple(map(str, range(LOOKUP_SUBJECTS_MAX + 1)))),
+    ],
+)
+def test_searches_do_not_starve_the_lookups_of_their_table(
+    node: Node, condition: Condition
+) -> None:
+    node.server.run("CREATE OR REPLACE VIEW homes AS SELECT id::text, 'Hill' AS city FROM people")
+    source, published = node.open("homes", connections_max=5), (PERSON, CITY)
+    assert node.hold_connections(
+        source, fields=[CITY], query=Query((condition,), published=published)
+    )
+    lookup = Query((Condition(PERSON, "=", "1"),), published=published)
+    result = source.read(**READ | {"fields": [CITY], "query": lookup, "timeout_s": 4.0})
+    assert result.rows == (("Hill",),)
 
 
 def test_locked_tables_starve_no_other(node: Node) -> None:
