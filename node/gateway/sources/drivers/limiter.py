@@ -1,14 +1,18 @@
 """Divides the connections of one database among its tables, so that none can starve the others.
 
 A *client* is one kind of statement on one table, such as its lookups. It is *slow* if its latest
-statement took more than a second, or a running one has. Scans and exports always are.
+statement took more than a second, or a running one has. It is *stalled* for a minute if its latest
+statement ran for longer than another may wait. Scans and exports are always both.
 
 1. The last fifth of the connections is reserved for clients that have none.
-2. Half of that reserve is only for clients that are not slow.
-3. For a minute after such a client had to wait, slow ones that have a connection get another only
-   while all slow ones together have less than half.
-4. Exports, which may run for an hour, together have at most a fifth.
-5. Of the clients that wait, the one with the fewest connections is served first.
+2. The last half of that reserve is only for clients that are not stalled, and whose table has fewer
+   connections than are free, apart from its scans and exports. So no table can fill the pool.
+3. For a minute after a client that is not slow had to wait, slow ones that have a connection get
+   another only while all slow ones together have less than half.
+4. Exports, which may run for an hour, together have at most half. A table gets a second one only
+   while they have less than a fifth.
+5. Of the clients that wait, the one with the fewest connections is served first, and among those
+   one that is not slow.
 
 No statement is interrupted, so a table that begins to hang keeps what it has until its timeout.
 """
@@ -28,8 +32,14 @@ SLOW_S = 1.0
 CONTENTION_TTL_S = 60.0
 """How long rule 3 applies. It spans many timeouts of a table that hangs."""
 
+STALL_TTL_S = 60.0
+"""How long a client is stalled. It may get no connection with which to show its recovery."""
+
 RESERVE_DIVISOR = 5
-"""The reserve, and the quota of exports, are the limit divided by this."""
+"""The reserve, and the quota for second exports, are the limit divided by this."""
+
+RESERVE_MIN = 2
+"""One connection for another workload of a table that hangs, and one for another table."""
 
 CANCEL_POLL_S = 0.1
 """Interval at which a waiting or running statement is checked for cancellation, in seconds."""
@@ -48,11 +58,14 @@ class Client:
     """One kind of statement on one table.
 
     Attributes:
+        table: Equal for the clients of one table.
         was_slow: Whether the latest statement that has ended was slow.
     """
 
     workload: Workload
+    table: object = field(default_factory=object)
     was_slow: bool = False
+    stalled_until_s: float = -math.inf
 
 
 @dataclass(eq=False, slots=True)
@@ -92,7 +105,7 @@ class ConnectionLimiter:
                 request.admitted.wait(left_s if cancelled is None else CANCEL_POLL_S)
             yield
         finally:
-            self._remove(request)
+            self._remove(request, wait_s)
 
     def _enqueue(self, request: _Request) -> None:
         with self._lock:
@@ -101,11 +114,14 @@ class ConnectionLimiter:
             if not request.admitted.is_set() and not self._is_slow(request.client):
                 self._contended_until_s = time.monotonic() + CONTENTION_TTL_S
 
-    def _remove(self, request: _Request) -> None:
+    def _remove(self, request: _Request, wait_s: float) -> None:
         with self._lock:
             if request.admitted.is_set():
                 self._running.remove(request)
-                request.client.was_slow = time.monotonic() - request.since_s > SLOW_S
+                client, now_s = request.client, time.monotonic()
+                client.was_slow = now_s - request.since_s > SLOW_S
+                is_stalled = now_s - request.since_s > max(wait_s, SLOW_S)
+                client.stalled_until_s = now_s + STALL_TTL_S if is_stalled else -math.inf
                 self._dispatch()
             else:
                 self._dequeue(request)
@@ -124,23 +140,32 @@ class ConnectionLimiter:
             request.admitted.set()
 
     def _choose_next(self) -> _Request | None:
-        limit = self._get_limit()
-        free, reserve = limit - len(self._running), limit // RESERVE_DIVISOR
-        held = Counter(each.client for each in list(self._running))
+        limit, now_s = self._get_limit(), time.monotonic()
+        free, reserve = limit - len(self._running), max(RESERVE_MIN, limit // RESERVE_DIVISOR)
+        running = [each.client for each in list(self._running)]
+        held = Counter(running)
+        by_table = Counter(each.table for each in running if each.workload not in _BACKGROUND)
         slow = {client for client in held if self._is_slow(client)}
-        exports = sum(count for client, count in held.items() if client.workload == "export")
-        is_contended = time.monotonic() < self._contended_until_s
+        exports = sum(each.workload == "export" for each in running)
+        is_contended = now_s < self._contended_until_s
         is_slow_capped = is_contended and sum(held[client] for client in slow) >= limit // 2
 
         def may_start(client: Client) -> bool:
-            if client.workload == "export" and exports >= reserve:
+            exports_max = limit // RESERVE_DIVISOR if held[client] else math.ceil(limit / 2)
+            if client.workload == "export" and exports >= exports_max:
                 return False
             if held[client]:
                 return free > reserve and not (is_slow_capped and client in slow)
-            return free > (math.ceil(reserve / 2) if _is_known_slow(client) else 0)
+            if free > math.ceil(reserve / 2):
+                return True
+            is_stalled = client.workload in _BACKGROUND or now_s < client.stalled_until_s
+            return not is_stalled and by_table[client.table] < free
+
+        def rank(request: _Request) -> tuple[int, bool, float]:
+            return held[request.client], _is_known_slow(request.client), request.since_s
 
         first = [queue[0] for client, queue in list(self._queues.items()) if may_start(client)]
-        return min(first, key=lambda each: (held[each.client], each.since_s), default=None)
+        return min(first, key=rank, default=None)
 
     def _is_slow(self, client: Client) -> bool:
         before_s = time.monotonic() - SLOW_S

@@ -29,7 +29,7 @@ CONNECTIONS_DEFAULT = 20
 """The size of a pool. Two nodes leave most of PostgreSQL's default of 100 to other programs."""
 
 CONNECTIONS_MIN = RESERVE_DIVISOR
-"""The lowest `connections_max`. A smaller pool would have no reserve."""
+"""The lowest `connections_max`. A smaller pool would be little more than its reserve."""
 
 type _DriverFactory = Callable[[Password], Driver]
 
@@ -131,7 +131,7 @@ class DatabaseHandle:
         self.read_password: Callable[[], str | None] = password or (lambda: None)
         self.concurrency_max, self.connections_max = concurrency_max, connections_max
         self._databases = databases
-        self._clients = {workload: Client(workload) for workload in get_args(Workload)}
+        self._clients = {workload: Client(workload, self) for workload in get_args(Workload)}
         self._lock, self._is_closed = threading.Lock(), False
         self._database = databases.attach(self, self.read_password())
 

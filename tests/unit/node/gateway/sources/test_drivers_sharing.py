@@ -247,7 +247,7 @@ def test_reconnecting_replaces_idle_and_busy_connections(node: Node) -> None:
 @postgresql_only
 @pytest.mark.parametrize(
     ("settings", "held"),
-    [({}, 16), ({"concurrency_max": 24}, 24), ({"concurrency_max": 24, "connections_max": 5}, 4)],
+    [({}, 16), ({"concurrency_max": 24}, 24), ({"concurrency_max": 24, "connections_max": 5}, 3)],
 )
 def test_limit_follows_the_settings_of_any_source(
     node: Node, settings: dict[str, int], held: int
@@ -298,18 +298,18 @@ def test_locked_tables_starve_no_other(node: Node) -> None:
 
 
 def test_exports_wait_for_each_other_and_can_be_cancelled(node: Node) -> None:
-    sources, cancelled = [node.open("cars") for _ in range(6)], threading.Event()
+    sources, cancelled = [node.open("cars") for _ in range(12)], threading.Event()
     query = Query(select_all=True, sorted_rows_max=UNLIMITED)
 
     def export(source: Source) -> None:
         with source.cancel_on(cancelled):
             list(source.stream_snapshot(fields=READ["fields"], query=query, timeout_s=120))
 
-    with ThreadPoolExecutor(6) as threads, ExitStack() as lock:
+    with ThreadPoolExecutor(12) as threads, ExitStack() as lock:
         assert all(map(is_served, sources))
         node.lock_cars(lock)
         exports = [threads.submit(export, source) for source in sources]
-        wait_for(lambda: len(node.list_sessions(is_active=True)) == 4, "the exports to start")
+        wait_for(lambda: len(node.list_sessions(is_active=True)) == 10, "the exports to start")
         assert is_served(healthy := node.open())
         cancelled.set()
         errors = [each.exception(timeout=30) for each in exports]
