@@ -20,7 +20,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import date
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
 from time import monotonic
 from typing import Any, Literal, Self, cast
@@ -124,12 +123,6 @@ POLL_INTERVAL_S_MAX = 0.25
 """Maximum delay between two requests for the state of an export job."""
 
 PLAN_PATH = "/v1/lookups/plan"
-
-NEWER_MEMBERS = frozenset({"description", "row_filter_digest", "numbers"})
-"""Members of requests for data that a node of 0.5.0 refuses."""
-
-NO_ROW_FILTER_DIGEST = sha256(b"\x90").hexdigest()
-"""The digest of the empty row filter, which every grant on a service has."""
 
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
@@ -301,8 +294,7 @@ class AsyncClient:
         body |= {} if actor is None else {"actor": actor}
         options = self._build_deadline_options(timeout_ms)
         tree_size = await self._prepare_exchange()
-        async with self._explain_old_node(body):
-            first_page = await self._send("POST", "/v1/exchanges", json=body, **options)
+        first_page = await self._send("POST", "/v1/exchanges", json=body, **options)
         result = await self._fetch_remaining_pages(_parse_json(first_page))
         if self._trust is None:
             return result
@@ -369,8 +361,7 @@ class AsyncClient:
         while window := run.read_window():
             body = _select_grant(dataset, purpose, description, row_filter_digest)
             body |= {"by": by, "where": conditions, "fields": fields, "numbers": window}
-            async with self._explain_old_node(body):
-                plan = run.start_window(_parse_json(await self._send("POST", PLAN_PATH, json=body)))
+            plan = run.start_window(_parse_json(await self._send("POST", PLAN_PATH, json=body)))
             adds_number = plan.is_number_granted and plan.by not in plan.fields
             wait_s = 0.0
             while True:
@@ -398,16 +389,6 @@ class AsyncClient:
                     run.record_success(exchange)
                     wait_s, row_filter_digest = 0, exchange.row_filter_digest or row_filter_digest
 
-    @asynccontextmanager
-    async def _explain_old_node(self, body: Mapping[str, Any]) -> AsyncIterator[None]:
-        """Replace the error of a node that does not know a route or a member of this request."""
-        try:
-            yield
-        except Problem as error:
-            if error.code in ("invalid-request", "not-found") and body.keys() & NEWER_MEMBERS:
-                await self._check_node_is_recent()
-            raise
-
     async def _check_node_is_recent(self) -> None:
         """Raise unless the node has a route that release 0.6 has added. Remembers a success."""
         if self._is_node_recent:
@@ -416,9 +397,7 @@ class AsyncClient:
             await self._send("POST", PLAN_PATH, json={})
         except Problem as error:
             if error.code == "not-found":
-                message = (
-                    "The node supports neither `description`, `row_filter_digest` nor `look_up`."
-                )
+                message = "The node would ignore `description`."
                 too_old = ConcordatError(message, code="node-too-old")
                 too_old.may_have_run = False
                 raise too_old from None
@@ -436,7 +415,6 @@ class AsyncClient:
         actor: str = "",
         purpose: str = "",
         description: str | None = None,
-        row_filter_digest: str | None = None,
         grant_id: str = "",
         idempotency_key: str | None = None,
         headers: Mapping[str, str] | None = None,
@@ -457,7 +435,6 @@ class AsyncClient:
             actor: A pseudonym of the acting official. Only an `app` token may state one.
             purpose: Needed if the application has or had grants for several purposes.
             description: The grant's description, exactly. It tells apart grants for one purpose.
-            row_filter_digest: As for `exchange`. A grant on a service never has a row filter.
             grant_id: Needed if neither purpose nor description tells its grants apart.
             idempotency_key: Identifies a write, so that the service executes it at most once. By
                 default, each call other than GET or HEAD has a new key, which its retries share.
@@ -468,8 +445,6 @@ class AsyncClient:
         Raises:
             ConcordatError: The nodes refused the call, or it failed.
         """
-        if row_filter_digest not in (None, NO_ROW_FILTER_DIGEST):
-            raise InvalidArgument("A service has no row filter.", "Leave out `row_filter_digest`.")
         if not idempotency_key and method.upper() not in ("GET", "HEAD"):
             idempotency_key = secrets.token_hex(16)
         own = {
@@ -712,8 +687,7 @@ class AsyncClient:
         request = body | {"actor": actor, "format": query["format"], "since": query.get("since")}
         with Download(path) as download:
             tree_size = await self._prepare_exchange(idempotency_key)
-            async with self._explain_old_node(body):
-                job = await self._post("/v1/exports", request, idempotency_key)
+            job = await self._post("/v1/exports", request, idempotency_key)
             if not _ID.fullmatch(str(job.get("export_id"))):
                 raise ResponseMismatch("it is not an export job")
             job_path = f"/v1/exports/{job['export_id']}"
@@ -836,7 +810,8 @@ class AsyncClient:
         client can verify it, it is saved with a warning.
 
         Args:
-            result: What `exchange`, `export` or `call` returned.
+            result: What `exchange`, `export` or `call` returned. A result of `look_up` is refused,
+                because the evidence of its batch names the other persons.
             path: The file to create or replace.
             content: Whether to include the rows, the exported file or the response body.
 
@@ -849,8 +824,14 @@ class AsyncClient:
         """
         if isinstance(result, httpx2.Response):
             exchange_id = result.headers["Concordat-Exchange"]
-        else:
+        elif isinstance(result, ExchangeResult | ExportResult):
             exchange_id = result.exchange_id
+        else:
+            raise InvalidArgument(
+                "Only a result of `exchange`, `export` or `call` has a bundle of its own.",
+                "The evidence of `look_up` covers a whole batch. For one person's, call `exchange` "
+                "for that person and save its result.",
+            )
         bundle = await self._fetch_bundle(f"/v1/exchanges/{exchange_id}/bundle", exchange_id)
         write = partial(write_bundle, Path(path), bundle, result if content else None)
         return await to_thread(write)

@@ -113,8 +113,8 @@ class LookupRun:
             given, official = self._unreported[0]
             if official is None:
                 result = self._report_malformed(given)
-            elif known := self._results.get(official):
-                result = replace(known, number=given)
+            elif official in self._results:
+                result = replace(self._results[official], number=given)
             else:
                 return
             self._unreported.popleft()
@@ -140,7 +140,13 @@ class LookupRun:
         batch = self._batches.pop()
         for number, rows in self._group_rows(batch.numbers, exchange).items():
             self._results[number] = LookupResult(
-                number, "found" if rows else "absent", exchange, None, rows
+                number,
+                "found" if rows else "absent",
+                exchange_id=exchange.exchange_id,
+                grant_version=exchange.grant_version,
+                row_filter_digest=exchange.row_filter_digest,
+                receipt=exchange.receipt,
+                _rows=rows,
             )
         self._requests += 1
         self._successes += 1
@@ -176,7 +182,7 @@ class LookupRun:
             if self._failures > FAILURES_IN_A_ROW_MAX:
                 raise error
             [number] = self._batches.pop().numbers
-            self._results[number] = LookupResult(number, "failed", None, error.with_traceback(None))
+            self._results[number] = LookupResult(number, "failed", error.with_traceback(None))
         elif not wait_s:
             raise error
         return wait_s
@@ -210,7 +216,7 @@ class LookupRun:
         message = f"It is not a valid value of {self._plan.by}."
         error = ConcordatError(message, code="malformed-number", remedy=remedy)
         error.error_class, error.may_have_run = "invalid-request", False
-        return LookupResult(given, "malformed", None, error)
+        return LookupResult(given, "malformed", error)
 
 
 def _is_sendable(number: object) -> bool:

@@ -13,7 +13,7 @@ Value: TypeAlias = str | int | bool | None
 
 @dataclass(frozen=True, slots=True)
 class ExchangeResult:
-    """The data returned by an exchange, and the location of its receipt.
+    """The data returned by an exchange, and the location of its receipt. True if it has rows.
 
     Attributes:
         rows: All rows, each with one value for each of `fields`.
@@ -38,6 +38,9 @@ class ExchangeResult:
     grant_version: int | None = None
     row_filter_digest: str | None = None
 
+    def __bool__(self) -> bool:
+        return bool(self.rows)
+
     def __iter__(self) -> Iterator[dict[str, Value]]:
         """Yield the rows as dictionaries keyed by field name."""
         return (dict(zip(self.fields, row, strict=True)) for row in self.rows)
@@ -45,21 +48,30 @@ class ExchangeResult:
 
 @dataclass(frozen=True, slots=True)
 class LookupResult:
-    """What `look_up` has found out about one number.
+    """What `look_up` has found out about one number. It has nothing about the others.
+
+    It is true if it has rows. Like `rows`, testing its truth raises `error` if there is one.
 
     Attributes:
         number: Exactly as the caller gave it.
         status: `found`, or `absent` if there is no row that the grant and `where` let through.
             `malformed` and `failed` say nothing about the person.
-        exchange: The request that answered, or None. It has the other numbers' rows too.
         error: Why the number is malformed or has failed, or None.
+        exchange_id: That of the batch that answered. It and the rest are as in `ExchangeResult`, or
+            None after an error.
     """
 
     number: str
     status: Literal["found", "absent", "malformed", "failed"]
-    exchange: ExchangeResult | None = field(repr=False)
-    error: ConcordatError | None
+    error: ConcordatError | None = None
+    exchange_id: str | None = None
+    grant_version: int | None = None
+    row_filter_digest: str | None = None
+    receipt: dict[str, Any] | None = field(default=None, compare=False, repr=False)
     _rows: list[dict[str, Value]] = field(default_factory=list, repr=False)
+
+    def __bool__(self) -> bool:
+        return bool(self.rows)
 
     @property
     def rows(self) -> list[dict[str, Value]]:

@@ -49,7 +49,8 @@ def encode_query(value: object, name: str = "query") -> Any:
         case float():
             raise InvalidArgument(
                 f"{name}: a float is not exact.",
-                'Pass an int or a Decimal such as Decimal("19.99"), or None instead of NaN.',
+                'Pass a Decimal such as Decimal("19.99") for a decimal field, an int for an '
+                "integer field, or None instead of NaN.",
             )
     raise InvalidArgument(
         f"{name}: a query cannot contain a value of type {type(value).__name__}.",

@@ -1,6 +1,7 @@
 """How the client divides lists, encodes values and names grants, against a simulated node."""
 
 import json
+import pickle
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -32,7 +33,6 @@ from support.dev_consortium import build_problem_response
 from cli.client import Client as CommandClient
 from cli.exchange import exchange_get
 from common.error_codes import ERROR_CODES
-from contracts.row_filters import digest_row_filter
 from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.problems import Problem, refusal_problem
 from node.web.handlers.schemas.lookups import LookupPlan, LookupPlanBody
@@ -270,6 +270,12 @@ def test_inexact_values_are_refused_with_their_field(fake: FakeNode, value: obje
     assert not fake.requests
 
 
+def test_float_error_names_the_type_for_each_kind_of_field(fake: FakeNode) -> None:
+    advice = "Decimal.* for a decimal field, an int for an integer field"
+    with fake.connect() as client, pytest.raises(InvalidArgument, match=advice):
+        client.exchange("a/b", case="A-1", query={"where": {"income": 20.0}})
+
+
 @pytest.mark.parametrize(("timeout_ms", "read_s"), [(None, 20), (500, 20), (120_000, 130)])
 def test_http_timeout_outlasts_the_deadline(
     fake: FakeNode, timeout_ms: int | None, read_s: int
@@ -289,13 +295,14 @@ def test_older_node_serves_only_what_it_understands(fake: FakeNode, tmp_path: Pa
             lambda: client.exchange("a/b", case="A-1", row_filter_digest=DIGEST),
             lambda: client.export("a/b", tmp_path / "a.csv", case="A-1", description="x"),
             lambda: client.export("a/b", tmp_path / "a.csv", case="A-1", row_filter_digest=DIGEST),
-            lambda: client.call("a/b", method="POST", description="x"),
             lambda: next(client.look_up("a/b", ["1"], case="A-1")),
         ]
         for attempt in attempts:
-            with pytest.raises(ConcordatError, match="upgrade") as raised:
+            with pytest.raises(ConcordatError, match=r"invalid-request|not-found"):
                 attempt()
-            assert raised.value.code == "node-too-old" and not raised.value.may_have_run
+        with pytest.raises(ConcordatError, match="upgrade") as raised:
+            client.call("a/b", method="POST", description="x")
+        assert raised.value.code == "node-too-old" and not raised.value.may_have_run
         assert not any("services" in each.url.path for each in fake.requests)
         client.exchange("a/b", case="A-1")
         client.call("a/b")
@@ -310,12 +317,30 @@ def test_older_node_behind_a_load_balancer_is_noticed(fake: FakeNode) -> None:
     assert raised.value.may_have_run
 
 
-def test_service_call_can_insist_only_on_the_empty_row_filter(fake: FakeNode) -> None:
+def test_result_is_true_only_if_it_has_rows(fake: FakeNode) -> None:
     with fake.connect() as client:
-        client.call("a/b", row_filter_digest=digest_row_filter(()))
-        with pytest.raises(InvalidArgument):
-            client.call("a/b", row_filter_digest=DIGEST)
-    assert len(fake.requests) == 1
+        for number, has_rows in (("1", False), ("2", True)):
+            result = client.exchange("a/b", case="A-1", query={"where": {"id": {"in": [number]}}})
+            assert bool(result) is has_rows
+        fake.find_error = lambda batch: "source-invalid-data" if 4 in batch else None
+        absent, found, *unknown = client.look_up("a/b", ["1", "2", "", "4"], case="A-1")
+    assert found and not absent
+    for each, code in zip(unknown, ("malformed-number", "source-invalid-data"), strict=True):
+        with pytest.raises(ConcordatError) as raised:
+            bool(each)
+        assert raised.value.code == code
+
+
+def test_result_of_one_person_has_nothing_about_the_others(fake: FakeNode, tmp_path: Path) -> None:
+    result: Any
+    result, _ = fake.look_up([2, 987654])
+    assert b"987654" not in pickle.dumps(result)
+    assert (result.exchange_id, result.row_filter_digest) == ("00" * 32, DIGEST)
+    with fake.connect() as client:
+        for content in (True, False):
+            with pytest.raises(InvalidArgument, match="`exchange` for that person"):
+                client.save_bundle(result, tmp_path / "bundle.json", content=content)
+    assert not list(tmp_path.iterdir())
 
 
 def test_deadline_error_names_a_keyword_and_an_option_that_exist() -> None:
