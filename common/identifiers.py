@@ -6,6 +6,7 @@ For exports, `node.gateway.sources.casts` translates `NumberFormat.parse` to SQL
 """
 
 import re
+import unicodedata
 from dataclasses import dataclass
 from functools import lru_cache
 
@@ -17,6 +18,13 @@ BLANKS = " \t\n\r\u00a0\u3000"
 
 UNREADABLE_PREFIX = "not-a-number:"
 """Precedes a resident field's value that is no resident number. No field can have this name."""
+
+_INVISIBLE_CATEGORIES = ("Cc", "Cf", "Zl", "Zp")
+_OTHER_INVISIBLE = re.compile(
+    "[\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u2800\u3164\ufe00-\ufe0f\uffa0\ufffc\ufffd"
+    "\U000e0100-\U000e01ef]"
+)
+"""Fillers, variation selectors, and what a decoder leaves of a character that it cannot read."""
 
 _CACHE_SIZE = 256
 
@@ -107,6 +115,16 @@ class NumberFormat:
                 f"number, which has {' or '.join(map(str, self.lengths))}"
             )
         return None
+
+
+def find_local_number_error(text: str) -> str | None:
+    """Say how to correct a requested local number that would make its owner seem absent."""
+    if text != text.strip():
+        return "remove the blanks around the number"
+    for each in text:
+        if unicodedata.category(each) in _INVISIBLE_CATEGORIES or _OTHER_INVISIBLE.match(each):
+            return f"remove the unprintable character U+{ord(each):04X} from the number"
+    return None
 
 
 def derive_identifier(field: SourceField, value: str) -> str:

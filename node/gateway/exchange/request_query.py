@@ -3,7 +3,7 @@
 import json
 
 from common.conditions import check_dates
-from common.identifiers import BLANKS, NumberFormat
+from common.identifiers import NumberFormat, find_local_number_error
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import (
     Condition,
@@ -91,8 +91,9 @@ def _check_identifiers(view: View, condition: Condition) -> None:
     if not all(value.strip() for value in condition.operands):
         raise QueryRefused("an identifier is blank: name each person whose rows you need")
     if field.subject_kind != "resident":
-        if any(value != value.strip(BLANKS) for value in condition.operands):
-            raise QueryRefused(f"{field.name}: remove the blanks around the number")
+        for value in condition.operands:
+            if error := find_local_number_error(value):
+                raise QueryRefused(f"{field.name}: {error}")
         return
     # A malformed number would match no row, and the receipt would certify that she is absent.
     for position, value in enumerate(condition.operands, start=1):
