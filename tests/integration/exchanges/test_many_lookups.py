@@ -109,16 +109,60 @@ async def check_spellings_and_duplicates(city: City) -> None:
     assert results[3].rows == []
     with pytest.raises(ConcordatError, match=r"format SYN-\[0-9\]"):
         _ = results[4].rows
-    [receipt] = {
-        id(each.exchange): each.exchange.receipt for each in results if each.exchange
-    }.values()
-    assert receipt is not None
+    [_] = {each.exchange_id for each in results if not each.error}
+    assert results[0].receipt and results[0].grant_version == 1
 
 
 async def check_local_numbers(city: City) -> None:
     numbers = ["\u00c4-2", "A\u0308-2", " B-1 ", "Z-9", " "]
     statuses = await city.statuses(await city.grant(CAR), numbers, by="plate")
     assert statuses == "found found found absent malformed"
+
+
+async def check_invisible_characters(city: City) -> None:
+    grant = await city.grant(CAR)
+    marks = "\ufeff\u200b\u202e\0\x1a\x1c\x85\xad\u2003\u2028\u3164\ufe0f\ufffd\U000e0041"
+    numbers = [text for mark in marks for text in (f"{mark}B-1", f"B-1{mark}")]
+    numbers += ["B\u200b-1", "B\t-1"]
+    statuses = await city.statuses(grant, [*numbers, "B-1", "京B\u30001"], by="plate")
+    assert statuses == "malformed " * len(numbers) + "found absent"
+    for number in numbers:
+        assert await city.where(grant, "owner", plate=number) == "query-refused", ascii(number)
+
+
+async def check_plan_chooses_the_grant_of_the_lookup(city: City) -> None:
+    await city.grant(CAR, description="Tolls", fields=["price", "bought"], modes=["search"])
+    await city.grant(CAR, description="Tolls", fields=["owner", "price"])
+    await city.grant(CAR, description="Tolls", fields=["owner", "plate", "price", "bought"])
+    requests: list[tuple[str, dict[str, Any]]] = [
+        ("B-1", {"by": "plate"}),
+        (BEN, {"where": {"price": {"<": "30000"}}}),
+        (BEN, {"where": {"bought": "2022-03-04"}}),
+    ]
+    for number, options in requests:
+        [result] = await city.look_up("registry/cars", [number], description="Tolls", **options)
+        assert [(row["owner"], row["price"]) for row in result.rows] == [(BEN, "19999.99")]
+
+
+async def check_missing_time_zone_is_blamed_on_its_author(city: City) -> None:
+    for operand, code, advice in (
+        ("2027-01-03", "invalid-row-filter", r"row filter.*T00:00:00\+01:00.*grant amend"),
+        ("2027-01-03T00:00:00+01:00", "query-refused", r"T00:00:00\+01:00.*narrow the query"),
+    ):
+        row_filter = [{"field": "seen", "operator": ">=", "values": [operand]}]
+        grant = await city.grant(CAR, row_filter=row_filter, modes=["export", "lookup"])
+        since = "2027-01-03" if code == "query-refused" else None
+        query = {"where": {"owner": BEN} | ({"seen": {">=": since}} if since else {})}
+        with pytest.raises(Problem, match=advice) as raised:
+            await city.client.exchange(grant, case=CASE, query=query)
+        assert raised.value.code == code
+        if since is None:
+            with pytest.raises(Problem, match=advice):
+                await city.look_up(grant, [BEN])
+            with pytest.raises(Problem, match=advice):
+                await city.client.export(grant, city.pair.consumer.config.base / "a.csv", case=CASE)
+    day = {">=": "2027-01-03T00:00:00+01:00", "<": "2027-01-04T00:00:00+01:00"}
+    assert await city.where(grant, "plate", owner=BEN, seen=day) == ["B-1"]
 
 
 async def check_grant_without_the_number(city: City) -> None:
@@ -200,6 +244,20 @@ def test_every_number_gets_its_own_answer(tmp_path: Path) -> None:
         check_row_filter_is_kept_for_the_whole_run,
         check_large_results_and_bad_cells,
     )
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        check_invisible_characters,
+        check_plan_chooses_the_grant_of_the_lookup,
+        check_missing_time_zone_is_blamed_on_its_author,
+    ],
+)
+def test_single_and_many_lookups_agree(
+    tmp_path: Path, check: Callable[[City], Awaitable[None]]
+) -> None:
+    run_city(tmp_path, check)
 
 
 def test_api_that_takes_one_number_per_request(tmp_path: Path) -> None:
