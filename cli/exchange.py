@@ -35,6 +35,11 @@ _ACTOR_KINDS = {
     "application": "no official named",
 }
 
+_WHERE = re.compile(r"(?P<name>[^\s=<>!]+)=(?!=)(?P<value>.*)", re.DOTALL)
+
+_DOUBTFUL_VALUE = re.compile(r"[,;|，；、]|\A[\s<>!(\[]|\s\Z|\A\Z")
+"""Finds a list, an operator, a stray blank or an unset variable, which data can also contain."""
+
 
 @click.group(
     cls=SectionedGroup,
@@ -60,8 +65,8 @@ def exchange() -> None:
 @click.option(
     "--where",
     multiple=True,
-    help="Filter as field=value. Repeatable, once per field; all must match. "
-    "field=null matches a missing value, and 'field=\"null\"' the text.",
+    help="Filter as field=value, with one literal value. Repeatable, once per field; all "
+    "must match. field=null matches a missing value, and 'field=\"null\"' the text.",
 )
 @click.option("--query", help='JSON query instead of --where: {"where": {"age": {">=": 18}}}.')
 @click.option("--all", "all_rows", is_flag=True, help="Request all rows, without a filter.")
@@ -121,6 +126,8 @@ def exchange_get(
     result = client.post("/v1/exchanges", body, dry_run=dry_run or None, timeout_ms=timeout_ms)
     if dry_run:
         exit_with_dry_run(result, output)
+    if where and not result["rows"]:
+        _check_values_are_plain(query_body["where"], result["exchange_id"])
     next_row = result.get("next")
     while next_row is not None:
         page = client.get(f"/v1/exchanges/{result['exchange_id']}/rows", start=next_row)
@@ -235,17 +242,30 @@ def _build_query(where: tuple[str, ...], query: str | None, *, all_rows: bool) -
             ) from None
     conditions: dict[str, Any] = {}
     for condition in where:
-        name, separator, value = condition.partition("=")
-        if not separator:
+        if (match := _WHERE.fullmatch(condition)) is None:
             raise CommandError(
                 f"--where {condition} is not field=value",
-                "Use --query for other filters.",
+                'Use --query for other filters, such as {"where": {"age": {">=": 18}}}.',
                 exit_code=ExitCode.USAGE,
             )
+        name, value = match.groups()
         if name in conditions:
             raise click.UsageError(f"--where specifies {name} twice: use --query instead")
         conditions[name] = value
     return {"where": conditions}
+
+
+def _check_values_are_plain(conditions: dict[str, Any], exchange_id: str) -> None:
+    """Refuse to report an empty result if a value of --where may not be meant literally."""
+    for name, value in conditions.items():
+        if isinstance(value, str) and _DOUBTFUL_VALUE.search(value):
+            raise CommandError(
+                f"--where took {value!r} as one literal value of {name}, and no row matched "
+                f"(exchange {exchange_id[:16]})",
+                'Use --query for a list such as {"where": {"district": {"in": ["Hill", "Lake"]}}}, '
+                "for a comparison, or if the value is meant literally.",
+                exit_code=ExitCode.USAGE,
+            )
 
 
 def _convert_conditions(client: Client, dataset: str, conditions: dict[str, str]) -> dict[str, Any]:

@@ -30,6 +30,7 @@ ROWS = [
     {"code": "A", "district": "Hill", "registered": "2025-06-03T00:00:00"},
     {"code": "B", "district": "Hill and Dale", "registered": "2025-06-03T15:30:00"},
     {"code": "C", "district": "Lake", "registered": "2025-06-04T09:00:00"},
+    {"code": "D", "district": "<Lake, East>", "registered": "2025-06-01T07:45:00"},
 ]
 MODES = ["export", "lookup", "search"]
 REQUEST = {
@@ -39,6 +40,11 @@ REQUEST = {
     "purpose": PURPOSE,
     "legal_basis": "dpv:PublicInterest",
 }
+MISTAKES = (
+    *("district==Lake", "district!=Lake", "district = Lake", "district= Lake", "district="),
+    *("district=Hill,Lake", "district=Hill, Lake", "district=Hill|Lake", "district=东区、西区"),
+    *("registered<=2025-06-03", "registered>2025-06-03", "district=>Hill", "district=[Hill]"),
+)
 DAY, RANGE = "2025-06-03", "registered >= 2025-06-03 and registered < 2025-06-04"
 
 
@@ -89,7 +95,7 @@ def test_new_row_filters_refuse_a_date_and_existing_ones_are_renewed(tmp_path: P
     async def scenario(city: Departments) -> None:
         desk = Caller(city.pair.consumer, "steward")
         grant = await city.grant(BIRTHS, modes=MODES, **where("<=", f"{DAY}T00:00:00"))
-        assert await city.query(grant, "code", {"all": True}) == ["A"]
+        assert await city.query(grant, "code", {"all": True}) == ["A", "D"]
         pending = (await city.post(desk, "/v1/grants", REQUEST | where("<", DAY)))["record_id"]
         await catch_up(city.pair)
         for caller, path, body in (
@@ -151,6 +157,9 @@ def test_commands_refuse_what_they_would_misread(tmp_path: Path) -> None:
                 (exchange_get, "district='Hill'", "without quotes"),
                 (exchange_get, f"registered={DAY}", "as a range"),
                 (exchange_get, "district=Hill and Dale", "15:30"),
+                (exchange_get, "district=<Lake, East>", "07:45"),
+                (exchange_get, "district=Dale", "0 rows"),
+                *((exchange_get, each, "se --query") for each in MISTAKES),
             ):
                 words = [grant, "--where", condition, "--url", str(http.base_url), "--token", token]
                 words += ["--case", "A-1"] if command is exchange_get else []
