@@ -186,7 +186,7 @@ def dataset_add(
                 )
             else:
                 settings["dataset"] = choose_new_name(source.stem)
-                plan = plan_source(source, config, settings, prompter)
+                plan = plan_source(source, config, settings, prompter, types=terms["types"])
         except _AlreadyPublished as found:
             published = fetch_offer(client, found.entry["name"])
             removed = [field["name"] for field in found.entry["removed_fields"]]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import click
 
@@ -16,7 +16,7 @@ from cli.output import CommandError, collapse_whitespace, console, error_console
 from cli.prompts import Prompter
 from common.paths import path_exists
 from common.text_files import read_text_file
-from contracts.catalogue import Query, SourceField
+from contracts.catalogue import FieldType, Query, SourceField
 from node.config import Config, default_config_path
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
@@ -27,6 +27,7 @@ from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequire
 from node.gateway.sources.base import (
     SAMPLE_BYTES,
     SAMPLE_ROWS,
+    Row,
     Source,
     SourceDataError,
     SourceUnavailable,
@@ -223,12 +224,19 @@ def locate_file(file: Path, config: Config) -> str:
 
 
 def plan_source(
-    file: Path, config: Config, given: dict[str, Any], prompter: Prompter, *, show: bool = True
+    file: Path,
+    config: Config,
+    given: dict[str, Any],
+    prompter: Prompter,
+    *,
+    show: bool = True,
+    types: Sequence[str] = (),
 ) -> TableSourcePlan:
     """Suggest the settings of a file and preview it, until the user accepts. Nothing is written.
 
     Args:
         given: The dataset's name under `dataset`, and the settings that options have given.
+        types: As for `print_preview`.
 
     Raises:
         CommandError: The file cannot be read or a setting is ambiguous, and nobody can be asked.
@@ -236,7 +244,7 @@ def plan_source(
     given = {**given, "path": locate_file(file, config), **ask_if_empty(given, prompter)}
     while True:
         try:
-            plan = _suggest(config, given, show=show)
+            plan = _suggest(config, given, show=show, types=types)
         except AmbiguousSetting as error:
             question = f"The file fits several values of {error.setting}. Which is right?"
             given[error.setting] = prompter.choose(
@@ -281,14 +289,16 @@ def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapp
     return error.choices[effects[prompter.choose("Which is right?", "", effects)]]
 
 
-def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> TableSourcePlan:
+def _suggest(
+    config: Config, given: dict[str, Any], *, show: bool, types: Sequence[str]
+) -> TableSourcePlan:
     with command_errors():
         settings, source, skipped = suggest_settings(given, config.base)
         plan = draft_plan(config, settings, source)
         drafted = [SourceField(each["name"], each["type"]) for each in plan.draft.offer["fields"]]
         settings |= source.list_unrecorded_settings(drafted)
         if show:
-            print_preview(plan, skipped)
+            print_preview(plan, skipped, types=types)
         return plan
 
 
@@ -303,16 +313,27 @@ def draft_plan(
     return TableSourcePlan(config, settings, draft, source, password)
 
 
-def print_preview(plan: TableSourcePlan, skipped: Sequence[str] = ()) -> None:
-    """Print the settings, and the first rows as consumers would get them, one field per line."""
-    drafted = plan.draft.offer["fields"]
-    rows = plan.source.read(
-        fields=[SourceField(field["name"], field["type"]) for field in drafted],
-        query=Query(limit=PREVIEW_ROWS),
-        rows_max=PREVIEW_ROWS,
-        bytes_max=SAMPLE_BYTES,
-        timeout_s=CHECK_TIMEOUT_S,
-    ).rows
+def print_preview(
+    plan: TableSourcePlan, skipped: Sequence[str] = (), *, types: Sequence[str] = ()
+) -> None:
+    """Print the settings, and the first rows as consumers would get them, one field per line.
+
+    Args:
+        types: Corrections as FIELD=TYPE. The caller reports those that are invalid.
+    """
+    corrected = {
+        plan.resolve_field_name(name): kind
+        for name, _, kind in (pair.partition("=") for pair in types)
+        if kind in get_args(FieldType)
+    }
+    drafted = [
+        each | {"type": corrected.get(each["name"], each["type"])}
+        for each in plan.draft.offer["fields"]
+    ]
+    try:
+        rows = _read_preview(plan.source, drafted)
+    except SourceDataError:
+        rows = _read_preview(plan.source, plan.draft.offer["fields"])
     console.print(config_editor.format_source(plan.name, plan.settings))
     if "column_names" in plan.settings and not skipped:
         console.print("the first row is read as data; --column-names '' reads it as column names")
@@ -328,6 +349,16 @@ def print_preview(plan: TableSourcePlan, skipped: Sequence[str] = ()) -> None:
             for i, field in enumerate(drafted)
         ],
     )
+
+
+def _read_preview(source: Source, fields: Sequence[Mapping[str, Any]]) -> Sequence[Row]:
+    return source.read(
+        fields=[SourceField(field["name"], field["type"]) for field in fields],
+        query=Query(limit=PREVIEW_ROWS),
+        rows_max=PREVIEW_ROWS,
+        bytes_max=SAMPLE_BYTES,
+        timeout_s=CHECK_TIMEOUT_S,
+    ).rows
 
 
 def _shorten(value: object) -> str:

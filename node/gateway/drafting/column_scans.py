@@ -29,12 +29,11 @@ _EXAMPLES = r"""
         WHEN number <= $sample OR regexp_full_match(value, $words) THEN value
         WHEN regexp_full_match(value, '[-+.,:/0-9eETZ''’\s\pZ]*') THEN concat_ws('|',
             translate(value, '012345678', '999999999'),
-            if(regexp_matches(value, $date), left(ltrim(value), 10), ''),
-            regexp_matches(value, ':.*[+-][0:]*[1-9]'))
+            if(regexp_matches(value, $date), left(ltrim(value), 10), ''))
     END
     LIMIT $limit
 """
-"""Groups numbers by their pattern, times also by date and offset, and all other text together.
+"""Groups numbers by their pattern, times also by date, and all other text together.
 
 A group's smallest value shows whether it has leading zeros.
 """

@@ -66,9 +66,8 @@ def converts_without_loss(kind: FieldType, values: Collection[str], notations: N
                 converted.add(str(notations.convert(field, value)))
     except CoercionError:
         return False
-    if kind == "timestamp":  # conversion to UTC would lose the local time
-        offsets = {match and match[1].strip("Z+0:") for match in map(_OFFSET.search, values)}
-        return offsets <= {None} or offsets == {""}
+    if kind == "timestamp":  # times with and without an offset cannot be compared
+        return len({_OFFSET.search(value) is None for value in values}) <= 1
     if kind == "decimal":  # 1.1 and 1.10 are different section numbers
         fractions = [each for each in converted if "." in each]
         return len({each.rstrip("0") for each in fractions}) == len(fractions)

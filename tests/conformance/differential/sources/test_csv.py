@@ -99,7 +99,7 @@ def test_odd_value_after_thousands_of_ordinary_ones_keeps_its_spelling(tmp_path:
         ("2024-01-31", "2023-02-29"),
         ("2024-01-31T09:00:00", "2024-01-31T25:00:00"),
         ("2024-01-31T09:00:00", "2024-01-31T09:00:00Z"),
-        ("2024-01-31T09:00:00Z", "2024-01-31T00:30:00+08:00"),
+        ("2024-01-31T09:00:00+08:00", "2024-01-31T00:30:00"),
         ("true", "1"),
     ]
     ordinary, odd = zip(*ordinary_and_odd, strict=True)
