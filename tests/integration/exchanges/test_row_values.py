@@ -1,5 +1,6 @@
 """Row values arrive as the source has them, although the ledger would refuse them as text."""
 
+import re
 import sqlite3
 from contextlib import closing
 from functools import partial
@@ -23,7 +24,8 @@ TEXTS = (
     "Rene\u0301 \uf900",
     "a" + "\u0301" * 40,
 )
-ROWS = [[f"SYN-{text}", text] for text in TEXTS]
+# A query may not name a person by a number with control characters.
+ROWS = [["SYN-" + re.sub("[\0-\x1f\x85]", "", text), text] for text in TEXTS]
 
 
 def replace_residents(folder: Path) -> None:

@@ -22,6 +22,8 @@ from support.ports import free_ports
 from support.source_values import ODD_TEXTS, Row, make_fields, parse_export, trim
 from support.write_load import wait_for
 
+from common.identifiers import find_local_number_error
+
 pytestmark = pytest.mark.interop
 
 BIN = Path(sys.executable).parent
@@ -318,7 +320,9 @@ def test_odd_identifiers_and_long_values_arrive_across_pages(
     consortium: PublishingConsortium,
 ) -> None:
     long_text = trim("".join(ODD_TEXTS) * 300)
-    rows = sorted((f"SYN-{text}", long_text) for text in ODD_TEXTS if text == trim(text))
+    rows = sorted(
+        (f"SYN-{text}", long_text) for text in ODD_TEXTS if find_local_number_error(text) is None
+    )
     records = [{"person": person, "text": text} for person, text in rows]
     consortium.write("letters.json", json.dumps(records))
     settings = {"kind": "json", "path": "letters.json"}
