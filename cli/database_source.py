@@ -3,7 +3,7 @@
 import os
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -49,6 +49,7 @@ def plan_table(
     prompter: Prompter,
     password_file: BinaryIO | None,
     choose_name: Callable[[str], str],
+    types: Sequence[str] = (),
 ) -> Iterator[TableSourcePlan]:
     """Preview a table, and stay connected inside the context. Raises CommandError."""
     with ExitStack() as stack, command_errors(_REMEDY):
@@ -89,7 +90,7 @@ def plan_table(
         check_name_is_free(config.sources, name, settings)
         source = stack.enter_context(closing(_create_source(settings, password, config)))
         plan = draft_plan(config, settings, source, password=password)
-        print_preview(plan)
+        print_preview(plan, types=types)
         yield plan
 
 

@@ -182,7 +182,15 @@ def dataset_add(
         try:
             if isinstance(source, str) or is_table:
                 plan = stack.enter_context(
-                    plan_table(source, config, settings, prompter, password_file, choose_new_name)
+                    plan_table(
+                        source,
+                        config,
+                        settings,
+                        prompter,
+                        password_file,
+                        choose_new_name,
+                        terms["types"],
+                    )
                 )
             else:
                 settings["dataset"] = choose_new_name(source.stem)

@@ -22,10 +22,10 @@ from operator import eq, ge, gt, le, lt
 from typing import Any
 from uuid import UUID
 
+from common.conditions import TimeZoneMismatch
 from contracts.catalogue import (
     Condition,
     Query,
-    QueryRefused,
     SourceField,
     Value,
     canonicalize,
@@ -284,10 +284,10 @@ def _make_comparable(
     """Make two times comparable. Raises QueryRefused if a missing time zone affects the result."""
     if (left.tzinfo is None) == (right.tzinfo is None):
         return left, right
-    has, required = ("no time zone", "without") if left.tzinfo is None else ("a time zone", "with")
+    has_zone = left.tzinfo is not None
     left, right = left.replace(tzinfo=UTC), right.replace(tzinfo=UTC)
     if abs(left - right) <= DAY:
-        raise QueryRefused(f"{field.name} has {has} in the source: specify a time {required} one")
+        raise TimeZoneMismatch(field.name, source_has_zone=has_zone)
     return left, right
 
 

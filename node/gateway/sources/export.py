@@ -27,7 +27,8 @@ from typing import Literal
 
 import duckdb
 
-from contracts.catalogue import Query, QueryRefused, SourceField
+from common.conditions import TimeZoneMismatch
+from contracts.catalogue import Query, SourceField
 from node.gateway.sources.base import (
     UNLIMITED,
     Row,
@@ -97,7 +98,6 @@ _PROBLEMS = {
         "export it as CSV"
     ),
     "mixed": "{name} has times with and without a time zone; use one format for all",
-    "zone": "{name} and its condition must both have a time zone, or both have none",
 }
 """Messages for the errors that statements raise. They name the field, but never a value."""
 
@@ -539,7 +539,10 @@ def _build_filter(query: Query, casts: Mapping[str, Cast]) -> str:
     for condition in query.conditions:
         field, cast = condition.field, casts[condition.field.name]
         matches.append(build_match(condition, cast))
-        error = f"if({cast.value} IS NULL, {_fail('invalid', field)}, {_fail('zone', field)})"
+        error = _fail("invalid", field)
+        if field.type == "timestamp":
+            zone = f"if({cast.has_zone}, {_fail('zoned', field)}, {_fail('naive', field)})"
+            error = f"if({cast.value} IS NULL, {error}, {zone})"
         errors.append(f"WHEN {matches[-1]} IS NULL THEN {error}")
     return f"coalesce({' AND '.join(matches)}, CASE {' '.join(errors)} END)"
 
@@ -604,9 +607,9 @@ def _translate_errors(source: str, fields: Sequence[SourceField]) -> Iterator[No
     except duckdb.InvalidInputException as error:
         problem, _, name = str(error).removeprefix("Invalid Input Error: ").partition(" ")
         types = {field.name: field.type for field in fields}
+        if problem in ("zoned", "naive") and name in types:
+            raise TimeZoneMismatch(name, source_has_zone=problem == "zoned") from None
         if problem not in _PROBLEMS or name not in types:
             raise
         detail = _PROBLEMS[problem].format(name=name, type=types[name])
-        if problem == "zone":
-            raise QueryRefused(detail) from None
         raise SourceDataError(f"{source}: {detail}", public_detail=detail) from None
