@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from common.founding import assemble_genesis
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
+from contracts.consortium import SETTINGS
 from contracts.grants import GrantApprove, GrantRequest, find_grant_refusal, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
@@ -50,9 +51,6 @@ TITLE = "A developer's consortium"
 
 API_DESCRIPTION = "residence.openapi.json"
 """The file in the registry's directory that describes the sample API."""
-
-_VOTERS_MAX = 3
-"""Further voters would only slow down a consortium that runs in one process."""
 
 _DISTRICTS = ("Harbour", "Hill", "Old Town", "Riverside")
 
@@ -95,7 +93,7 @@ def create_consortium(
         title=TITLE,
         translations=(("zh-Hans", "开发用联盟"),),
         created_ms=time.time_ns() // 1_000_000,
-        voters=names[:_VOTERS_MAX],
+        voters=names[: SETTINGS["voters-max"].default],
         settings=settings,
         resident_number=resident_number,
     )
