@@ -31,7 +31,7 @@ from concordat_client import (
 from support.dev_consortium import build_problem_response
 
 from cli.client import Client as CommandClient
-from cli.exchange import exchange_get
+from cli.main import main
 from common.error_codes import ERROR_CODES
 from node.gateway.exchange.errors import ExchangeRefused
 from node.web.handlers.problems import Problem, refusal_problem
@@ -360,7 +360,7 @@ def test_command_waits_for_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(httpx2.Client, "send", send)
     monkeypatch.setattr(CommandClient, "announce", lambda _: None)
     words = "a/b --all --case A --timeout-ms 120000 --url http://node --token cct_any"
-    CliRunner().invoke(exchange_get, words.split())
+    CliRunner().invoke(main, ["exchange", "get", *words.split()])
     [request] = sent
     assert request.url.query == b"timeout_ms=120000" and request.extensions["timeout"]["read"] > 120
     assert not json.loads(request.content).keys() & {"description", "row_filter_digest"}
