@@ -27,12 +27,11 @@ from cli.grant_comparison import (
     get_last_request,
     get_time_ms,
     has_period,
-    has_same_terms,
     is_live,
-    parse_terms,
 )
-from cli.grant_text import format_next_action, format_status
+from cli.grant_text import format_next_action, format_status, parse_terms
 from common.i18n import Language
+from common.terms.grant_changes import has_same_terms
 from common.terms.grants import LIMITS_RESET, GrantDescriber
 from common.terms.rows import Row
 from contracts.application_grants import DISTINGUISHING_TERMS

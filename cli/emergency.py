@@ -7,7 +7,6 @@ import click
 from click.core import ParameterSource
 
 from cli.client import connect, node_options
-from cli.grant_repeats import skip_repeated_request
 from cli.grant_request import build_request_body, request_options
 from cli.grant_submit import submit_grant_record
 from cli.grant_text import (
@@ -59,6 +58,8 @@ def emergency_declare(
         --purpose "Public benefit" --legal-basis "Vital interest" --days 1 \\
         --exchanges-max 200
     """
+    from cli.grant_repeats import skip_repeated_request  # slow to import
+
     source = click.get_current_context().get_parameter_source("days")
     if options["hours"] and source is ParameterSource.DEFAULT:
         options["days"] = 0

@@ -4,18 +4,18 @@ Terms and validity period are compared apart, because a renewal changes only the
 `valid_for_ms` stands for other dates every day.
 """
 
-import json
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
 
 from cli.api_bodies import GrantRequestBody
 from cli.client import Client
+from cli.grant_text import convert_json, parse_terms
+from common.terms.grant_changes import has_same_terms
 from contracts.access_modes import default_modes
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
@@ -69,17 +69,6 @@ class Version:
     rejection: str = ""
 
 
-def _convert[T](value: dict[str, Any], kind: type[T]) -> T:
-    # Formats are encoded as arrays, so msgspec finds named fields only as attributes.
-    named = json.loads(json.dumps(value), object_hook=lambda members: SimpleNamespace(**members))
-    return msgspec.convert(named, kind, from_attributes=True)
-
-
-def parse_terms(terms: dict[str, Any]) -> GrantRequest:
-    """Convert a grant, or a request in it, from the API's JSON."""
-    return _convert(terms, GrantRequest)
-
-
 def parse_dataset(entry: dict[str, Any]) -> Dataset:
     """Convert a catalogue entry, as far as access modes and row filters depend on it."""
     offer = {name: entry[name] for name in ("name", "classification", "sharing", "delivery")}
@@ -93,7 +82,7 @@ def parse_dataset(entry: dict[str, Any]) -> Dataset:
         "document": _NO_DIGEST,
         "derivations": 0,
     }
-    return _convert(members, Dataset)
+    return convert_json(members, Dataset)
 
 
 _DATASET_MEMBERS = ("publisher", "title", "subject_field", "version", "status", "changed_height")
@@ -125,13 +114,6 @@ def _normalize(terms: GrantRequest, dataset: Dataset) -> GrantRequest:
         row_filter = normalize_row_filter(terms.row_filter, dataset)
         return msgspec.structs.replace(terms, row_filter=row_filter)
     return terms
-
-
-def has_same_terms(first: GrantRequest, second: GrantRequest) -> bool:
-    """Return True if two versions differ at most in their validity periods."""
-    return second == msgspec.structs.replace(
-        first, valid_from_ms=second.valid_from_ms, valid_until_ms=second.valid_until_ms
-    )
 
 
 def has_period(terms: GrantRequest, body: GrantRequestBody) -> bool:
@@ -258,7 +240,7 @@ def _fetch_versions(client: Client, grant_id: str, dataset: Dataset) -> list[Ver
             terms = parse_terms(body.get("request", body))
             versions.append(Version(record["record_id"], requested=terms, allowed=terms))
         elif kind == "grant.approve" and body["part"] is not None:
-            part = _convert(body["part"], PartialApproval)
+            part = convert_json(body["part"], PartialApproval)
             allowed = intersect_approval(versions[-1].allowed, part)
             assert not isinstance(allowed, str), "the ledger has accepted the approval"
             versions[-1] = replace(versions[-1], allowed=_normalize(allowed, dataset))

@@ -17,7 +17,6 @@ from cli.grant_comparison import (
     get_latest_terms,
     get_time_ms,
     has_period,
-    has_same_terms,
     is_live,
     list_names,
     parse_dataset,
@@ -25,6 +24,7 @@ from cli.grant_comparison import (
 from cli.grant_text import format_status
 from cli.output import CommandError, error_console
 from cli.write_options import Writer
+from common.terms.grant_changes import has_same_terms
 from contracts.catalogue import Dataset
 from ledger.errors import NewerFormatVersion
 from ledger.timestamps import format_end

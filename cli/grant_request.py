@@ -10,7 +10,6 @@ from click.core import ParameterSource
 from cli.client import Client, parse_dataset_name
 from cli.grant_amendment import amendment_options, build_amendment
 from cli.grant_options import build_limits, build_period, term_options
-from cli.grant_repeats import skip_repeated_amendment, skip_repeated_request
 from cli.grant_submit import print_term_changes, submit_grant_record
 from cli.output import error_console
 from cli.terms import resolve_term
@@ -64,6 +63,8 @@ def grant_request(
         --purpose "Requested service provision" --description "social housing" \\
         --legal-basis "Legal obligation" --legal-reference "Housing Act §4"
     """
+    from cli.grant_repeats import skip_repeated_request  # slow to import
+
     body = build_request_body(writer.client, dataset_name, options)
     if skip_repeated_request(writer, body):
         return
@@ -92,6 +93,8 @@ def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
     \b
     concordat grant amend $GRANT --add-field born --days 730
     """
+    from cli.grant_repeats import skip_repeated_amendment  # slow to import
+
     get_source = click.get_current_context().get_parameter_source
     if all(get_source(name) is ParameterSource.DEFAULT for name in options):
         raise click.UsageError("say what to change, such as --add-field NAME or --days 365")

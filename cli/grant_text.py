@@ -29,13 +29,22 @@ from ledger.timestamps import format_date, format_end, format_time, get_last_val
 HOUR_MS = 3_600_000
 
 
-def _parse_terms(details: dict[str, Any], version: dict[str, Any]) -> GrantRequest:
-    """Parse a version of a grant, with the end of its deferral as last decided."""
-    text = json.dumps(version | {"deferred_until_ms": details["deferred_until_ms"]})
+def convert_json[T](value: dict[str, Any], kind: type[T]) -> T:
+    """Convert the API's JSON to a format."""
     # Formats are encoded as arrays, so msgspec finds named fields only as attributes.
-    named = json.loads(text, object_hook=lambda members: SimpleNamespace(**members))
+    named = json.loads(json.dumps(value), object_hook=lambda members: SimpleNamespace(**members))
+    return msgspec.convert(named, kind, from_attributes=True)
+
+
+def parse_terms(terms: dict[str, Any]) -> GrantRequest:
+    """Convert a grant, or a request in it, from the API's JSON."""
+    return convert_json(terms, GrantRequest)
+
+
+def _parse_version(details: dict[str, Any], version: dict[str, Any]) -> GrantRequest:
+    """Parse a version of a grant, with the end of its deferral as last decided."""
     try:
-        return msgspec.convert(named, GrantRequest, from_attributes=True)
+        return parse_terms(version | {"deferred_until_ms": details["deferred_until_ms"]})
     except msgspec.ValidationError as error:
         if details["rules_version"] > RULES_SUPPORTED:
             raise NewerFormatVersion("grant", "terms") from None
@@ -57,14 +66,14 @@ def _list_terms(
         nested_fields=tuple(details["nested_fields"]),
         margin_ms=details["disclosed_from_ms"] - details["deferred_until_ms"],
     )
-    current = _parse_terms(details, details)
+    current = _parse_version(details, details)
     if pending is None:
-        original = _parse_terms(details, details["original_request"] or details)
+        original = _parse_version(details, details["original_request"] or details)
         return describer.list_rows(current, requested=original)
     return describer.list_rows(
         pending,
         current=None if details["status"] == "requested" else current,
-        requested=_parse_terms(details, details["pending"]["request"]),
+        requested=_parse_version(details, details["pending"]["request"]),
     )
 
 
@@ -75,11 +84,11 @@ def _get_pending_terms(
     if details["pending"] is None:
         return None
     allowed = details["pending"]["allowed"] or details["pending"]["request"]
-    terms = _parse_terms(details, allowed)
+    terms = _parse_version(details, allowed)
     if not restrictions:
         return terms
     limits = allowed["limits"] | restrictions.get("limits", {})
-    part = _parse_terms(details, allowed | {"row_filter": []} | restrictions | {"limits": limits})
+    part = _parse_version(details, allowed | {"row_filter": []} | restrictions | {"limits": limits})
     narrowed = intersect_approval(
         terms, msgspec.convert(part, PartialApproval, from_attributes=True)
     )
@@ -92,7 +101,7 @@ def list_term_changes(details: dict[str, Any], new: dict[str, Any], zone: tzinfo
     """Return the lines that show how the terms `new` differ from a grant's current ones."""
     amended = details | {"pending": {"request": new}}
     lines = []
-    for row in _list_terms(amended, zone, _parse_terms(details, new)):
+    for row in _list_terms(amended, zone, _parse_version(details, new)):
         if row.changes:
             lines.append(f"{row.label}: {collapse_whitespace(row.text)}")
             lines += [f"  {collapse_whitespace(change)}" for change in row.changes]

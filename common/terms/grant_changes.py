@@ -37,15 +37,17 @@ def classify_change(grant: Grant, dataset: Dataset) -> Change | None:
     if grant.latest_request.valid_from_ms < grant.request.valid_from_ms:
         return "wider"
     # Another approver may have approved only a part, and then that part would take effect.
-    versions = [
-        _copy_terms(_DATES, source=grant.request, target=terms)
-        for terms in (grant.latest_request, grant.allowed_terms)
-    ]
-    if all(terms == grant.request for terms in versions):
+    versions = (grant.latest_request, grant.allowed_terms)
+    if all(has_same_terms(terms, grant.request) for terms in versions):
         return "renewal"
     if all(_is_within(terms, grant.request, dataset) for terms in versions):
         return "narrower"
     return "wider"
+
+
+def has_same_terms(first: GrantRequest, second: GrantRequest) -> bool:
+    """Return True if two versions differ at most in their validity periods."""
+    return _copy_terms(_DATES, source=second, target=first) == second
 
 
 def _copy_terms(
@@ -55,6 +57,7 @@ def _copy_terms(
 
 
 def _is_within(terms: GrantRequest, current: GrantRequest, dataset: Dataset) -> bool:
+    terms = _copy_terms(_DATES, source=current, target=terms)
     try:
         both_filters = normalize_row_filter(current.row_filter + terms.row_filter, dataset)
     except InvalidRowFilter:  # for example, no row can match both

@@ -16,7 +16,8 @@ from support.shown_output import assert_shows
 from support.stewards import Steward
 
 from cli.client import Client
-from cli.grant_comparison import VALIDITY_DEFAULT_DAYS, get_time_ms, parse_terms
+from cli.grant_comparison import VALIDITY_DEFAULT_DAYS, get_time_ms
+from cli.grant_text import parse_terms
 from cli.output import CommandError
 from contracts.calendars import DAY_MS
 from node.web.handlers.serializers import to_jsonable

@@ -31,6 +31,7 @@ from concordat_client import (
 from support.dev_consortium import build_problem_response
 
 from cli.client import Client as CommandClient
+from cli.exchange import exchange_get
 from cli.main import main
 from common.error_codes import ERROR_CODES
 from node.gateway.exchange.errors import ExchangeRefused
