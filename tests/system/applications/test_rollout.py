@@ -213,7 +213,8 @@ def test_files_take_an_application_to_production_and_through_a_renewal(database,
         assert after[widened]["fields"] == before[widened]["fields"]
         renewed = {x for x in before if after[x]["valid_until_ms"] > before[x]["valid_until_ms"]}
         assert renewed == before.keys() - {widened}
-        assert run_application(city) == used
+        assert all(look_up(city, table) == used[table] for table in TABLES[:10])
+        assert all(after[grant_id]["allows_exchange"] for grant_id in before)
         assert not any(grant["denied"] for grant in city.list_grants().values())
 
         def is_idle():

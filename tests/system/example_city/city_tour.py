@@ -52,6 +52,16 @@ UNREACHABLE = {
 }
 """Routes that the tour need not reach. The tests in `tests/system/browser` cover them."""
 
+_REQUEST: GrantRequest = {
+    "provider": PROVIDER,
+    "dataset": "residents",
+    "fields": ["name"],
+    "purpose": "dpv:PublicBenefit",
+    "description": TEXT,
+    "legal_basis": "dpv:VitalInterest",
+    "legal_reference": "Infection Control Act §3",
+}
+
 _PORTAL_ROUTES = [route for route in portal_app.routes if isinstance(route, APIRoute)]
 
 
@@ -123,32 +133,35 @@ def tour_consoles(town: Town, crawler: Crawler) -> None:
     }
     for name, role in OFFICIALS:
         member = town[name]
+        urls = [f"{member.url}/"]
+        if (name, role) == (CONSUMER, "steward"):  # after renewing all grants, she can amend none
+            urls.append(f"{member.url}/console/requests/{_create_grant(town)}/amend")
         member.client("auditor").get("/v1/datasets", consistent="true")  # a read barrier
-        crawler.visit(User(role, (f"{member.url}/",), inputs | {"secret": member.tokens[role]}))
+        crawler.visit(User(role, tuple(urls), inputs | {"secret": member.tokens[role]}))
 
 
 def _create_requests(town: Town) -> None:
     """Create a grant request or an emergency for each possible decision."""
-    request: GrantRequest = {
-        "provider": PROVIDER,
-        "dataset": "residents",
-        "fields": ["name"],
-        "purpose": "dpv:PublicBenefit",
-        "description": TEXT,
-        "legal_basis": "dpv:VitalInterest",
-        "legal_reference": "Infection Control Act §3",
-    }
     with (
         Client(town[CONSUMER].url, town[CONSUMER].tokens["steward"]) as consumer,
         Client(town[PROVIDER].url, town[PROVIDER].tokens["steward"]) as provider,
     ):
         for _ in range(2):
             consumer.declare_emergency(
-                {**request, "valid_for_ms": 600_000, "limits": {"exchanges_max": 10}}, TEXT
+                {**_REQUEST, "valid_for_ms": 600_000, "limits": {"exchanges_max": 10}}, TEXT
             )
-        grant_ids = [consumer.request_grant(request).record_id for _ in range(10)]
+        grant_ids = [consumer.request_grant(_REQUEST).record_id for _ in range(10)]
         for grant_id in grant_ids[:4]:
             provider.decide(grant_id, "ask", TEXT, version=1)
+
+
+def _create_grant(town: Town) -> str:
+    """Create an approved grant, and return its ID."""
+    grant_id = town[CONSUMER].client("steward").post("/v1/grants", _REQUEST)["record_id"]
+    provider = town[PROVIDER].client("steward")
+    provider.get(f"/v1/grants/{grant_id}", consistent="true")
+    provider.post(f"/v1/grants/{grant_id}/approve", None, version=1)
+    return grant_id
 
 
 def _create_other_work(town: Town) -> None:
