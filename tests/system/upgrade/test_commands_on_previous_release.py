@@ -258,6 +258,17 @@ def test_saved_files_are_applied(shell: Shell) -> None:
     shell.run(CONSUMER, f"grant withdraw {grant_id} --reason unneeded")
 
 
+def test_bulk_renewals_need_an_upgraded_node(shell: Shell) -> None:
+    grant_id = shell.write(CONSUMER, f"grant request {DATASET} {TERMS} --description bulk")
+    shell.run(PROVIDER, f"grant approve {grant_id} --version 1")
+    renew = f"grant renew {grant_id} --days 500 --yes"
+    assert "earlier release" in shell.run(CONSUMER, renew, exit_code=3)
+    shell.run(CONSUMER, f"grant amend {grant_id} --days 500")
+    assert "earlier release" in shell.run(PROVIDER, "grant approve-renewals --yes", exit_code=3)
+    assert shell.get_grant(grant_id)["version"] == 1
+    shell.run(CONSUMER, f"grant withdraw {grant_id} --reason unneeded")
+
+
 def test_deferral(shell: Shell) -> None:
     first, second = (datetime.now(UTC).date() + timedelta(days) for days in (5, 9))
     options = f"--days 2 --deferred-until {first} --legal-reference 'Police Act' --description case"
