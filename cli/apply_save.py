@@ -24,6 +24,7 @@ from cli.grant_comparison import (
 from cli.grant_text import HOUR_MS
 from cli.output import CommandError, ExitCode, Output, console, error_console, output_options
 from common.paths import path_exists
+from contracts.calendars import MINUTE_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.consortium import RULES_SUPPORTED
 from contracts.text_formatting import format_count
@@ -113,12 +114,13 @@ def _build_offer(client: Client, entry: dict[str, Any]) -> dict[str, Any]:
 
 
 def _build_request(grant: dict[str, Any]) -> GrantRequestBody:
-    """Return what was requested. A validity of whole hours was requested as a duration."""
+    """Return what was requested. The ledger has only dates, so a duration is inferred."""
     if grant["rules_version"] > RULES_SUPPORTED:
         raise NewerFormatVersion("grant", "terms")
     request = get_last_request(grant)
     terms = {name: request[name] for name in GrantRequestBody.model_fields if name in request}
-    if (terms["valid_until_ms"] - terms["valid_from_ms"]) % HOUR_MS == 0:
+    has_round_end = terms["valid_until_ms"] % MINUTE_MS == 0  # the node's clock has milliseconds
+    if (terms["valid_until_ms"] - terms["valid_from_ms"]) % HOUR_MS == 0 and not has_round_end:
         terms["valid_for_ms"] = terms.pop("valid_until_ms") - terms["valid_from_ms"]
     if terms["valid_from_ms"] <= max(get_time_ms(), grant["decided"]["time_ms"]):
         del terms["valid_from_ms"]

@@ -231,9 +231,14 @@ def test_successor_that_no_request_could_name_is_blocked(
     assert "another description" in step["note"]
 
 
-def test_saved_file_keeps_a_fixed_end(consumer: Steward, provider: Steward, terms: Body) -> None:
-    dated = until(terms, 30)
-    dated["valid_until_ms"] += 60_000
+@pytest.mark.parametrize("has_start", [False, True])
+def test_saved_file_keeps_a_fixed_end(
+    consumer: Steward, provider: Steward, terms: Body, has_start: bool
+) -> None:
+    midnight_ms = get_time_ms() // DAY_MS * DAY_MS
+    dated = terms | {"valid_for_ms": None, "valid_until_ms": midnight_ms + 30 * DAY_MS}
+    if has_start:  # the period is then a whole number of days
+        dated["valid_from_ms"] = midnight_ms + DAY_MS
     grant(consumer, provider, dated)
     consumer.run("save", consumer.folder / "saved", f"registry/{terms['dataset']}")
     [file] = (consumer.folder / "saved").rglob("*.yaml")
