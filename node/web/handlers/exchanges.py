@@ -39,15 +39,7 @@ async def create_exchange(
     if dry_run:
         await catch_up(department)  # no provider is asked that would know of a newer version
     fields = tuple(payload.fields or ())
-    selector = GrantSelector(
-        dataset=payload.dataset,
-        grant_id=payload.grant_id,
-        purpose=payload.purpose,
-        description=payload.description,
-        row_filter_digest=payload.row_filter_digest,
-        fields=fields,
-        query=payload.query,
-    )
+    selector = GrantSelector.from_body(payload, fields=fields, query=payload.query)
     grant_state = await choose_grant(department, token, selector)
     if dry_run:
         try:

@@ -31,16 +31,7 @@ async def start_export(
     fields = tuple(payload.fields or ())
     owner = derive_owner(token.application, token.name)
     earlier_id = department.export_jobs.find_grant_id(owner, idempotency_key)
-    selector = GrantSelector(
-        dataset=payload.dataset,
-        grant_id=payload.grant_id,
-        purpose=payload.purpose,
-        description=payload.description,
-        row_filter_digest=payload.row_filter_digest,
-        fields=fields,
-        query=query,
-        earlier_id=earlier_id,
-    )
+    selector = GrantSelector.from_body(payload, fields=fields, query=query, earlier_id=earlier_id)
     grant = await choose_grant(department, token, selector)
     request = DataRequest(
         grant_id=grant.grant_id,

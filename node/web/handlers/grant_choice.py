@@ -43,6 +43,7 @@ from node.web.handlers.grant_directory import GrantName
 from node.web.handlers.grant_versions import find_held_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.problems import Problem, refusal_problem
+from node.web.handlers.schemas.exchanges import GrantSelectionBody
 from node.web.handlers.scope import check_is_table, check_may_use, check_scope, may_see_grant
 from node.web.tokens import Token
 
@@ -73,6 +74,13 @@ class GrantSelector(NamedTuple):
     earlier_id: bytes | None = None
     description: str | None = None
     row_filter_digest: str | None = None
+
+    @classmethod
+    def from_body(cls, body: GrantSelectionBody, **others: Any) -> GrantSelector:
+        """Return the selector of a request body. `others` are the attributes that it lacks."""
+        return cls(
+            **{name: getattr(body, name) for name in GrantSelectionBody.model_fields}, **others
+        )
 
 
 class HeldGrant(NamedTuple):

@@ -21,14 +21,7 @@ async def plan_lookups(
     department: DepartmentContext, token: Token, payload: LookupPlanBody
 ) -> LookupPlan:
     """Choose the grant and check the numbers, without contacting the provider."""
-    selector = GrantSelector(
-        dataset=payload.dataset,
-        grant_id=payload.grant_id,
-        purpose=payload.purpose,
-        description=payload.description,
-        row_filter_digest=payload.row_filter_digest,
-        fields=tuple(payload.fields or ()),
-    )
+    selector = GrantSelector.from_body(payload, fields=tuple(payload.fields or ()))
     # The query depends on the dataset, which is the same for every grant that can be chosen.
     terms = (await choose_grant(department, token, selector)).request
     view = department.node.executed_view()
@@ -47,7 +40,6 @@ async def plan_lookups(
         # An invalid condition would otherwise look like a fault of each number in turn.
         request = ExchangeRequestBody(
             grant_id=grant.grant_id.hex(),
-            description=None,
             actor=None,
             case="plan",
             query=query,

@@ -16,25 +16,36 @@ from node.web.handlers.schemas.sharing import (
 )
 
 
-class ExchangeRequestBody(RequestModel):
+class GrantSelectionBody(RequestModel):
+    """The members with which a request for data selects its grant."""
+
+    # OpenAPI has only a subclass's own docstring, so these fields describe themselves.
+    dataset: DatasetName | None = Field(
+        default=None, description="As publisher/name. The node chooses the application's grant."
+    )
+    grant_id: ShortId | None = Field(
+        default=None, description="An ID or an unambiguous prefix, instead of the node's choice."
+    )
+    purpose: TermName | None = Field(
+        default=None, description="Selects among the grants. One for another purpose is denied."
+    )
+    description: str | None = Field(
+        default=None, max_length=300, description="Selects only a grant with this description."
+    )
+    row_filter_digest: Hex32 | None = Field(
+        default=None, description="The request is refused under any other row filter."
+    )
+
+
+class ExchangeRequestBody(GrantSelectionBody):
     """A request for data under a grant.
 
     Attributes:
-        dataset: As publisher/name. The node chooses the application's grant on it.
-        grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
-        purpose: Selects among the grants. A grant for another purpose is denied.
-        description: Selects the grant with exactly this description, and never another.
-        row_filter_digest: The request is refused unless the grant's row filter has this digest.
         query: See docs/reference/http-api.md.
         fields: Null means all granted fields.
         actor: Pseudonym of the acting official. Only an `app` token may state one.
     """
 
-    dataset: DatasetName | None = None
-    grant_id: ShortId | None = None
-    purpose: TermName | None = None
-    description: str | None = Field(None, max_length=300)
-    row_filter_digest: Hex32 | None = None
     case: str = Field(min_length=1, max_length=200)
     query: dict[str, Any] = Field(default_factory=dict)
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)

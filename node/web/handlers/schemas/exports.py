@@ -4,39 +4,25 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field
 
-from node.web.handlers.schemas.exchanges import ExchangeFailure
+from node.web.handlers.schemas.exchanges import ExchangeFailure, GrantSelectionBody
 from node.web.handlers.schemas.sharing import (
-    DatasetName,
     FieldName,
     Hex32,
-    RequestModel,
-    ShortId,
-    TermName,
 )
 
 _SinceText = Annotated[str, Field(min_length=1, max_length=200)]
 _SinceInteger = Annotated[int, Field(ge=-(2**63), lt=2**63)]
 
 
-class ExportRequestBody(RequestModel):
+class ExportRequestBody(GrantSelectionBody):
     """A request for all rows that a grant covers, as one file.
 
     Attributes:
-        dataset: As publisher/name. The node chooses the application's grant on it.
-        grant_id: A grant's ID or an unambiguous prefix, instead of the node's choice.
-        purpose: Selects among the grants. A grant for another purpose is denied.
-        description: Selects the grant with exactly this description, and never another.
-        row_filter_digest: The request is refused unless the grant's row filter has this digest.
         fields: Null means all granted fields.
         since: A value of the dataset's change column. Exports only the rows changed since then.
         actor: Pseudonym of the acting official. Only an `app` token may state one.
     """
 
-    dataset: DatasetName | None = None
-    grant_id: ShortId | None = None
-    purpose: TermName | None = None
-    description: str | None = Field(None, max_length=300)
-    row_filter_digest: Hex32 | None = None
     case: str = Field(min_length=1, max_length=200)
     format: Literal["parquet", "csv"]
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)

@@ -5,17 +5,13 @@ from typing import Annotated, Any
 from pydantic import BaseModel, Field
 
 from contracts.catalogue import VALUES_MAX
+from node.web.handlers.schemas.exchanges import GrantSelectionBody
 from node.web.handlers.schemas.sharing import (
-    DatasetName,
     FieldName,
-    Hex32,
-    RequestModel,
-    ShortId,
-    TermName,
 )
 
 
-class LookupPlanBody(RequestModel):
+class LookupPlanBody(GrantSelectionBody):
     """Numbers to look up. The grant is chosen as for an exchange.
 
     Attributes:
@@ -24,11 +20,6 @@ class LookupPlanBody(RequestModel):
         fields: Null means all granted fields.
     """
 
-    dataset: DatasetName | None = None
-    grant_id: ShortId | None = None
-    purpose: TermName | None = None
-    description: str | None = Field(None, max_length=300)
-    row_filter_digest: Hex32 | None = None
     by: FieldName | None = None
     where: dict[str, Any] = Field(default_factory=dict)
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
