@@ -94,7 +94,9 @@ def grant_renew(
     if not grant_ids:
         grants = [each for each in grants if each["status"] in ("approved", "suspended")]
     body = {"valid_until_ms": resolve_end(until, client.zone)}
-    action = _BulkAction(client, "/v1/grants/renew", body, verb="request", participle="requested")
+    action = _BulkAction(
+        client, "/v1/grants/bulk/renew", body, verb="request", participle="requested"
+    )
     versions = [(each, each["version"]) for each in grants]
     action.run(versions, output, is_named=bool(grant_ids), yes=yes, dry_run=dry_run)
 
@@ -128,7 +130,7 @@ def grant_approve_renewals(
     grants = _select_grants(client, grant_ids, filters | {"awaiting": "me"})
     if not grant_ids:
         grants = [each for each in grants if each["next_action"]["action"] == "decide"]
-    path = "/v1/grants/approve-renewals"
+    path = "/v1/grants/bulk/approve-renewals"
     action = _BulkAction(client, path, {}, verb="approve", participle="approved")
     versions = [(each, (each["pending"] or each)["version"]) for each in grants]
     action.run(versions, output, is_named=bool(grant_ids), yes=yes, dry_run=dry_run)

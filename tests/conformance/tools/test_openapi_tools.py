@@ -212,11 +212,7 @@ def test_fuzzed_responses_conform_to_openapi_description(
     (tmp_path / "schemathesis.toml").write_text(
         "[[operations]]\n"
         'include-name = ["POST /v1/datasets", "PUT /v1/datasets/{name}"]\n'
-        f"checks.negative_data_rejection.expected-statuses = {refusals}\n"
-        # A GET of these URLs asks for the grant with that ID, and is refused as invalid.
-        "[[operations]]\n"
-        'include-path = ["/v1/grants/renew", "/v1/grants/approve-renewals"]\n'
-        "checks.unsupported_method.enabled = false"
+        f"checks.negative_data_rejection.expected-statuses = {refusals}"
     )
     done = subprocess.run(
         [

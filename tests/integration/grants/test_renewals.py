@@ -42,7 +42,9 @@ async def post(caller: Caller, action: str, season: Season, versions: Any, **bod
         {"grant_id": season.ids[name].hex(), "version": version}
         for name, version in versions.items()
     ]
-    response = await caller.send("POST", f"/v1/grants/{action}", json=body | {"grants": grants})
+    response = await caller.send(
+        "POST", f"/v1/grants/bulk/{action}", json=body | {"grants": grants}
+    )
     assert response.status_code == 200, response.text
     outcomes = [each["code"] or each["outcome"] for each in response.json()["items"]]
     return dict(zip(versions, outcomes, strict=True))

@@ -66,7 +66,7 @@ async def request_grant(
     return await grants.request_grant(department, token, payload, options)
 
 
-@router.post("/renew")
+@router.post("/bulk/renew")
 async def renew_grants(
     department: DepartmentDep,
     token: Steward,
@@ -86,7 +86,7 @@ async def renew_grants(
     return RenewalResults(items=list(map(_renewal_view, results)))
 
 
-@router.post("/approve-renewals")
+@router.post("/bulk/approve-renewals")
 async def approve_renewals(
     department: DepartmentDep,
     token: Steward,

@@ -65,7 +65,7 @@ ROUTES_BY_ROLES = {
     "steward delegate operator": "POST /v1/records",
     "steward": """
         POST /v1/grants, POST /v1/grants/{grant_id}/amend,
-        POST /v1/grants/renew, POST /v1/grants/approve-renewals,
+        POST /v1/grants/bulk/renew, POST /v1/grants/bulk/approve-renewals,
         POST /v1/grants/{grant_id}/accept, POST /v1/grants/{grant_id}/approve,
         POST /v1/grants/{grant_id}/defer, POST /v1/grants/{grant_id}/ask,
         POST /v1/grants/{grant_id}/answer, POST /v1/grants/{grant_id}/refuse,
