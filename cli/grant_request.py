@@ -86,9 +86,9 @@ def grant_amend(writer: Writer, grant_id: str, **options: Any) -> None:
     """Change or renew a grant, as the consumer.
 
     Terms that no option names stay as they are, except that a renewal starts now. --field, --mode,
-    --where and --application replace the whole list, and '' clears a text. The command prints what
-    changes; use --dry-run to see that first. For another dataset, purpose, legal basis or
-    disclosure, use `concordat grant request`.
+    --where and --application replace the whole list, and '' clears the description or the legal
+    reference. The command prints what changes; use --dry-run to see that first. For another
+    dataset, purpose, legal basis or disclosure, use `concordat grant request`.
 
     \b
     concordat grant amend $GRANT --add-field born --days 730

@@ -19,7 +19,7 @@ from cli.output import (
 )
 from cli.prompts import confirm_on_terminal
 from cli.write_options import Writer
-from common.terms.grant_warnings import WAY_OUT
+from common.terms.grant_warnings import CONFLICT_WARNING_SUFFIX
 
 NEXT_ACTION_COMMANDS = {
     "decide": "grant approve",
@@ -90,7 +90,9 @@ def _confirm_ambiguity(writer: Writer, path: str, body: Any) -> None:
     ):
         return
     preview = writer.client.write("POST", path, body, dry_run=True)
-    if warnings := [each for each in preview.get("warnings", ()) if each.endswith(WAY_OUT)]:
+    if warnings := [
+        each for each in preview.get("warnings", ()) if each.endswith(CONFLICT_WARNING_SUFFIX)
+    ]:
         for warning in warnings:
             writer.output.note(f"warning: {warning}")
         confirm_on_terminal("Submit it anyway?")

@@ -21,7 +21,7 @@ CHANGE_LABELS: dict[Change, str] = {
 
 _DATES = ("valid_from_ms", "valid_until_ms")
 _ORDERED_TERMS = ("fields", "limits", "onward", "modes", "row_filter", "applications")
-"""The terms that can be narrower. Any difference in another one, such as a text, is wider."""
+"""The terms that can be narrower. A change to any other, such as the description, is wider."""
 
 
 def classify_change(grant: Grant, dataset: Dataset) -> Change | None:

@@ -11,7 +11,7 @@ from common.terms.rows import Row
 from contracts.grants import GrantRequest
 from contracts.row_filters import RowCondition
 
-WAY_OUT = "use another application for this grant."
+CONFLICT_WARNING_SUFFIX = "use another application for this grant."
 """In English, this ends every warning that a grant will disturb a running application."""
 
 

@@ -123,9 +123,9 @@ async def list_choice_warnings(
             others[each] = [other for other in reversed(ids) if other != grant_id]
         if not others[name]:
             continue
-        found = await in_thread(_find_rival, node.view(), others, name, terms, is_emergency)
+        found = await in_thread(_find_conflict, node.view(), others, name, terms, is_emergency)
         if found and current is not None and application in current.applications:
-            before = await in_thread(_find_rival, node.view(), others, name, current, False)
+            before = await in_thread(_find_conflict, node.view(), others, name, current, False)
             if before and before[0] >= found[0]:
                 continue
         if found:
@@ -152,7 +152,7 @@ async def _depends_on_emergency(
     )
 
 
-def _find_rival(
+def _find_conflict(
     view: LedgerView,
     others: Mapping[GrantName, Sequence[bytes]],
     application: GrantName,

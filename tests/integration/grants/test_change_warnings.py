@@ -13,7 +13,7 @@ from support.html_forms import read_form
 from support.node_pair import PURPOSE, Pair, catch_up, run
 
 from cli.grant_submit import submit_grant_record
-from common.terms.grant_warnings import WAY_OUT
+from common.terms.grant_warnings import CONFLICT_WARNING_SUFFIX
 from integration.grants.helpers import extract_terms, read_everywhere
 
 APPLICATION = "developer-app"
@@ -54,7 +54,7 @@ async def second_grant_is_announced(pair: Pair, consumer: Caller, provider: Call
         (same | FILTER, "unless they name the grant’s ID"),
     ):
         warning = await preview(consumer, "/v1/grants", REQUEST | changes)
-        assert expected in warning and warning.endswith(WAY_OUT)
+        assert expected in warning and warning.endswith(CONFLICT_WARNING_SUFFIX)
     for changes in (same, {"applications": ["another"]}):
         assert not await preview(consumer, "/v1/grants", REQUEST | changes)
     emergency = {"situation": "a flood", "valid_for_ms": 60_000, "limits": {"exchanges_max": 1}}
@@ -66,7 +66,7 @@ async def second_grant_is_announced(pair: Pair, consumer: Caller, provider: Call
     emergency_id, _ = await post(pair, consumer, "/v1/emergencies", rescue | emergency)
     await post(pair, provider, f"/v1/emergencies/{emergency_id}/confirm", None)
     warning = await preview(consumer, "/v1/grants", rescue)
-    assert "use this grant instead" in warning and warning.endswith(WAY_OUT)
+    assert "use this grant instead" in warning and warning.endswith(CONFLICT_WARNING_SUFFIX)
 
     grant_id, warning = await post(pair, consumer, "/v1/grants", REQUEST | {"applications": ["a"]})
     assert not warning
@@ -139,9 +139,9 @@ def test_warnings(tmp_path: Path, step: Any) -> None:
 @pytest.mark.parametrize(
     ("is_terminal", "warning", "is_asked"),
     [
-        (True, f"… or {WAY_OUT}", True),
+        (True, f"… or {CONFLICT_WARNING_SUFFIX}", True),
         (True, "other", False),
-        (False, WAY_OUT, False),
+        (False, CONFLICT_WARNING_SUFFIX, False),
     ],
 )
 def test_command_asks_on_a_terminal(is_terminal: bool, warning: str, is_asked: bool) -> None:
