@@ -6,13 +6,14 @@ import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from cli.main import main
+from cli.grant import grant as grant_commands
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, GrantAmend, GrantReply
 from node.admin.dev import _submit
@@ -37,8 +38,11 @@ async def steward_commands(department: DepartmentContext) -> AsyncIterator[Comma
         serving = asyncio.create_task(server.serve())
 
         async def run_command(line: str) -> Result:
-            words = ["grant", *shlex.split(line), *access]
-            return await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
+            # The root command handles signals, so it cannot run in a thread. Commands cache their
+            # help option, so they must get the same names as under it.
+            invoke = partial(CliRunner().invoke, help_option_names=["-h", "--help"])
+            words = [*shlex.split(line), *access]
+            return await asyncio.to_thread(invoke, grant_commands, words, catch_exceptions=False)
 
         try:
             yield run_command
