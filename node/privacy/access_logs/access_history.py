@@ -28,8 +28,9 @@ from node.errors import Unavailable
 from node.gateway.exchange.subject_tags import TagKeyUnavailable
 from node.gateway.exchange.vault import Vault
 from node.privacy.access_logs.access_log import AccessLogService
+from node.privacy.usage_index.indexer import UsageIndexer
 from node.privacy.usage_index.tree import count_unopened, get_progress, iter_indexed_accesses
-from node.privacy.usage_index.unindexed_accesses import AccessTableUpdater, count_unindexed_losses
+from node.privacy.usage_index.unindexed_accesses import count_unindexed_losses
 from node.replication.peers.rpc import RpcError
 from node.replication.runtime.node import Node
 from node.replication.storage.scope_schedule import Scope
@@ -56,7 +57,7 @@ class FoundAccesses:
     Attributes:
         unopened: The ids of the grants with receipts that cannot be attributed to anybody.
         unsearched: The ids of the grants that could not be searched completely at the moment,
-            because an index is being rebuilt or another node is down.
+            because an index is being rebuilt, another node is down, or lost tags may still arrive.
         dataset: For local numbers, the "publisher/name" of the only dataset that was searched.
     """
 
@@ -89,13 +90,14 @@ class AccessHistory:
         node: Node,
         department: str,
         vault: Vault,
-        unindexed: AccessTableUpdater,
+        indexer: UsageIndexer,
         access_log: AccessLogService,
     ) -> None:
         self._node = node
         self._department = department
         self._vault = vault
-        self._unindexed = unindexed
+        self._indexer = indexer
+        self._unindexed = indexer.unindexed
         self._access_log = access_log
         self._thread_lock = asyncio.Lock()
 
@@ -152,21 +154,23 @@ class AccessHistory:
     async def _search(
         self, periods: Sequence[Period], query: _Query, *, is_current: bool
     ) -> FoundAccesses:
-        found, updated = FoundAccesses(dataset=query.dataset), set()
+        found = FoundAccesses(dataset=query.dataset)
+        updated: dict[int, int] = {}  # by period: the updater's rewinds before the update
         with suppress(TimeoutError):
             async with asyncio.timeout(UPDATE_TIMEOUT_S):
                 for period in reversed(periods):
+                    rewinds = self._unindexed.rewinds
                     with suppress(Unavailable):
                         if await self._unindexed.update(period) and is_current:
-                            updated.add(period.number)
+                            updated[period.number] = rewinds
         for number in (period.number for period in periods):
-            await self._run(self._search_period, number, query, found, number in updated)
+            await self._run(self._search_period, number, query, found, updated.get(number))
         return found
 
     def _search_period(
-        self, number: int, query: _Query, found: FoundAccesses, is_updated: bool
+        self, number: int, query: _Query, found: FoundAccesses, rewinds: int | None
     ) -> None:
-        """Add a period's accesses to `found`. Blocking."""
+        """Add a period's accesses to `found`. Blocking. `rewinds` is None without an update."""
         view = self._node.view()
         period = get_period(view, self._department, number)
         if period is None:
@@ -180,7 +184,7 @@ class AccessHistory:
                     self._search_grant(index.get, grant, used, query, found)
                     searched.add(grant.grant_id)
         for grant, _ in grants:
-            if not is_updated or grant.grant_id not in searched:
+            if rewinds != self._unindexed.rewinds or grant.grant_id not in searched:
                 found.unsearched.add(grant.grant_id)
 
     def _search_grant(
@@ -190,9 +194,14 @@ class AccessHistory:
         table = self._vault.get_access_table(self._node.ledger_id, used.number)
         cursor, first_line = table.get_cursor(grant_id), get_progress(index, grant_id, used).line
         has_unindexed = cursor.local_position > (first_line, 0)
+
+        def add_loss() -> None:
+            is_recovering = self._indexer.is_recovering(used.number, grant_id)
+            (found.unsearched if is_recovering else found.unopened).add(grant_id)
+
         is_in_index = not query.unindexed_only and count_unopened(index, grant_id, used.epochs)
         if is_in_index or count_unindexed_losses(index, grant_id, used, cursor):
-            found.unopened.add(grant_id)
+            add_loss()
         elif cursor.complete_from_line > first_line:
             found.unsearched.add(grant_id)  # the table continues a newer index than this one
         if query.unindexed_only and not has_unindexed:
@@ -207,7 +216,7 @@ class AccessHistory:
                 found.unsearched.add(grant_id)
                 continue
             if key is None:
-                found.unopened.add(grant_id)
+                add_loss()
                 continue
             for identifier in query.identifiers:
                 tag = subject_tag(key, grant_id, identifier)

@@ -369,17 +369,14 @@ class AccessLogService:
         """
         recovery, log = self._indexer.recovery, response.log
         lost: list[LostReceipt] = []
-        recovering: list[bytes] = []
+        gaps = set(unopened)
         if self._node.rules >= RULES_MIN:
             now_ms = self._node.clock.now_ms()
-            lost, recovering = list_lost_receipts(
-                self._node.view(), recovery, period, now_ms=now_ms
-            )
+            lost = list_lost_receipts(self._node.view(), recovery, period, now_ms=now_ms)
         if log is not None and log.unopened_grant_ids:
             lost = self._prove_lost(log, lost)
-            if self._indexer.publisher.is_invalid(period):
-                has_regained = partial(recovery.receipts.has_regained, period)
-                recovering += filter(has_regained, log.unopened_grant_ids)
+            gaps.update(log.unopened_grant_ids)
+        recovering = (each for each in gaps if self._indexer.is_recovering(period, each))
         listed = Counter(each.grant_id for each in lost)
         is_whole = response.recent.is_whole and not Counter(unsearched) - listed
         return replace(
@@ -387,7 +384,7 @@ class AccessLogService:
             unopened_grants=tuple(sorted(Counter(unopened) - listed)),
             recent=replace(response.recent, is_whole=is_whole),
             lost=tuple(lost),
-            recovering_grants=tuple(sorted(set(recovering))),
+            recovering_grants=tuple(sorted(recovering)),
         )
 
     def _prove_lost(self, log: VerifiableAccessLog, lost: list[LostReceipt]) -> list[LostReceipt]:

@@ -61,25 +61,23 @@ class Interruptions(NamedTuple):
 
 def list_lost_receipts(
     view: LedgerView, recovery: TagRecovery, period: int, *, now_ms: int
-) -> tuple[list[LostReceipt], list[bytes]]:
-    """Return a period's lost receipts, and the grants whose tags may still arrive. Blocking.
+) -> list[LostReceipt]:
+    """Return a period's lost receipts, except those whose tags may still arrive. Blocking.
 
     A grant's receipts are listed all or not at all. Deferred grants are left out.
     """
     lost: list[LostReceipt] = []
-    unsettled = []
     for number, grant_id in recovery.receipts.list_grants():
         grant = get_grant(view, grant_id) if number == period else None
         if grant is None or not is_disclosed(grant, now_ms):
             continue
         if not recovery.is_settled(period, grant_id):
-            unsettled.append(grant_id)
             continue
         room = INTERRUPTED_MAX - len(lost)
         receipts = list(islice(recovery.receipts.iter_receipts(period, grant_id), room + 1))
         if len(receipts) <= room:
             lost += (LostReceipt(grant_id, each.access) for each in receipts)
-    return lost, unsettled
+    return lost
 
 
 class InterruptionChecker:

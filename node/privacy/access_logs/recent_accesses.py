@@ -126,6 +126,7 @@ class RecentAccessFinder:
         period = get_period(self._node.view(), provider, number)
         if period is None:
             return RecentAccesses()  # this node lags behind the portal
+        rewinds = self._updater.rewinds
         self._is_exhaustive = asyncio.run_coroutine_threadsafe(self._update(period), loop).result()
         with (
             self._updater.open_index(period) as index,
@@ -138,6 +139,7 @@ class RecentAccessFinder:
                     continue
                 if is_disclosed(grant, disclosed_ms) and not serves_my_data(view, grant):
                     self._search(grant, used, index.get, with_indexed=with_indexed)
+        self._is_exhaustive &= rewinds == self._updater.rewinds
         accesses = []
         for time_ms, grant_id, row in self._newest:
             is_named = self._is_named(row.access, self._tags)

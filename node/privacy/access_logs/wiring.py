@@ -34,7 +34,7 @@ def set_up_access_logs(
     service = AccessLogService(
         node=node, vault=vault, indexer=indexer, tag_keys=tag_keys, issuer_keys=issuer_keys
     )
-    history = AccessHistory(node, signer.department, vault, indexer.unindexed, service)
+    history = AccessHistory(node, signer.department, vault, indexer, service)
     portal_grants = PortalGrantManager(node=node, author=signer)
     lifecycle.add_rpc_handlers({DETAILS_METHOD: service.serve}, department=signer.department)
     lifecycle.add_worker(portal_grants.run)

@@ -208,6 +208,13 @@ class UsageIndexer:
         is_replaced = self._vault.is_new and bool(has_receipts)
         return is_replaced or self.recovery.is_active or bool(self._vault.restore_state.list_gaps())
 
+    def is_recovering(self, period: int, grant_id: bytes) -> bool:
+        """Return True if a grant's lost tags may still arrive, or await an index. Blocking."""
+        if self.recovery.is_awaited(period, grant_id):
+            return True
+        has_regained = self.recovery.receipts.has_regained(period, grant_id)
+        return has_regained and self.publisher.is_invalid(period)
+
     def settled_ms(self) -> int:
         """Return the time up to which receipts are final, or 0 without a certified block.
 

@@ -12,6 +12,7 @@ from itertools import groupby, islice
 from contracts.grants import get_grant
 from contracts.usage_index_proofs import PendingReceipt
 from node.gateway.exchange.sealed_copies.fetcher import RETRY_S, CopyFetcher
+from node.gateway.exchange.sealed_copies.protocol import RULES_MIN
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.exchange_tags import ExchangeTags
 from node.privacy.usage_index.tree import RECEIPTS_MAX
@@ -73,6 +74,12 @@ class TagRecovery:
         """Return False if the tags of a grant's lost receipts may still arrive."""
         _, fingerprint = self._settled.get((period, grant_id), (0.0, None))
         return fingerprint == self.fetcher.sealer.fingerprint
+
+    def is_awaited(self, period: int, grant_id: bytes) -> bool:
+        """Return True if a grant has lost receipts whose sealed copies may arrive. Blocking."""
+        if self._node.rules < RULES_MIN or self.is_settled(period, grant_id):
+            return False
+        return next(self.receipts.iter_receipts(period, grant_id), None) is not None
 
     def list_unsettled(self) -> list[_GrantPeriod]:
         """Return the grants whose lost tags may still arrive. Blocking."""

@@ -124,6 +124,10 @@ class AccessTableUpdater:
         create_builder: A builder provides a throttled thread and the tags. The one that builds
             indexes is not used, so that a late index does not delay the table.
         settled_ms: Returns the Unix time up to which this node has all receipts.
+
+    Attributes:
+        rewinds: The number of calls of `rewind`. A search is incomplete if it changes between the
+            start of the search's update and its last read.
     """
 
     def __init__(
@@ -147,6 +151,7 @@ class AccessTableUpdater:
         self._partitions = (self._deferred, self._disclosed)
         self._settled_ms = settled_ms
         self._periods_with_keys: set[int] = set()  # ended, and no key is left to fetch
+        self.rewinds = 0
 
     async def run(self) -> None:
         """Poll each partition periodically."""
@@ -221,6 +226,7 @@ class AccessTableUpdater:
         """Add a grant's receipts again, because lost tags have turned up."""
         table = self._vault.get_access_table(self._node.ledger_id, number)
         async with self._deferred.lock, self._disclosed.lock:
+            self.rewinds += 1
             await in_thread(table.append, (), {grant_id: AccessCursor()})
             for each in self._partitions:
                 each.finished.pop(number, None)

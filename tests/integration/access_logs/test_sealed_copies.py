@@ -78,6 +78,12 @@ async def read_log(city, person):
     return log, [each.model_dump() for each in entries]
 
 
+async def find_gaps(provider):
+    """Return the grants that an access report calls incomplete for now, and for good."""
+    found = await provider.access_logs.history.find([ADA])
+    return found.unsearched, found.unopened
+
+
 async def check_openings(department):
     await department.usage_indexer.unindexed.poll()
     await department.health.lateness.poll()
@@ -171,8 +177,10 @@ def test_absent_consumer_delays_only_its_own_receipts(tmp_path):
             assert log.is_incomplete and (entry["consumer"], entry["proven"]) == (DESK, False)
         [check] = await check_openings(registry)
         assert "still fetching" in check.text and TAX in check.text
+        assert await find_gaps(registry) == ({of_tax}, set())
 
         assert await city.publish_index(is_recounted=False) == 1
+        assert await find_gaps(registry) == ({of_tax}, set())
         log, [entry] = await read_log(city, ADA)
         missing = log.providers[0].missing
         assert (entry["consumer"], entry["proven"]) == (DESK, True)
@@ -187,9 +195,43 @@ def test_absent_consumer_delays_only_its_own_receipts(tmp_path):
             assert not registry.usage_indexer.recovery.receipts.list_grants()
             await city.wait_for_recount()
             assert (await read_log(city, ADA))[0].providers[0].missing.code == "receipts-pending"
+            assert await find_gaps(registry) == ({of_tax}, set())
         assert await city.publish_index() == 0
+        assert await find_gaps(registry) == (set(), set())
         log, entries = await read_log(city, ADA)
         assert not log.is_incomplete and [each["consumer"] for each in entries] == [TAX, DESK]
+
+    RestorablePair(tmp_path, others=(TAX,)).run(scenario)
+
+
+@pytest.mark.parametrize("search", ["report", "log"])
+def test_search_is_incomplete_if_tags_return_while_it_runs(tmp_path, search):
+    async def search_for_ada(city):
+        """Return the number of accesses, and whether that is said to be all."""
+        if search == "report":
+            found = await city.nodes[REGISTRY].access_logs.history.find([ADA])
+            return len(found.accesses), found.is_exhaustive
+        log, entries = await read_log(city, ADA)
+        return len(entries), not log.recent.missing
+
+    async def scenario(city):
+        of_tax = await create_grant(Pair(city.nodes[REGISTRY], city.nodes[TAX], city.grant_id))
+        await exchange(city.nodes[TAX], of_tax, {"where": {"id_number": ADA}})
+        await city.stop(TAX)
+        indexer = (await city.lose_vault(REGISTRY)).usage_indexer
+        assert await search_for_ada(city) == (0, False)
+        await city.start(TAX)
+        await city.wait_until_connected()
+
+        async def update_and_regain(period):
+            del indexer.unindexed.update_disclosed
+            is_updated = await indexer.unindexed.update_disclosed(period)
+            await indexer._retry_lost_tags()
+            return is_updated
+
+        indexer.unindexed.update_disclosed = update_and_regain
+        assert await search_for_ada(city) == (0, False)
+        assert await search_for_ada(city) == (1, True)
 
     RestorablePair(tmp_path, others=(TAX,)).run(scenario)
 
@@ -244,6 +286,7 @@ def test_log_shows_a_copy_that_is_withheld_or_altered(tmp_path, monkeypatch, fau
         [provider] = (await read_log(city, BEN))[0].providers
         assert (provider.missing.code, provider.missing.consumers) == ("receipts-unopened", [DESK])
         assert provider.interrupted is None
+        assert await find_gaps(city.nodes[REGISTRY]) == (set(), {city.grant_id})
 
     RestorablePair(tmp_path).run(scenario)
 
@@ -276,9 +319,7 @@ def test_exchange_in_flight_is_counted_and_is_no_gap(tmp_path, monkeypatch):
         # A provider cannot explain an unopened receipt with another one.
         record_id = bytes.fromhex(entry["receipts"][0]["record_id"])
         for claimed in ([], [LostReceipt(city.grant_id, record_id + bytes(2))]):
-            monkeypatch.setattr(
-                access_log, "list_lost_receipts", lambda *_, x=claimed, **__: (x, [])
-            )
+            monkeypatch.setattr(access_log, "list_lost_receipts", lambda *_, x=claimed, **__: x)
             assert (await read_log(city, CLEO))[0].providers[0].missing.code == "receipts-unopened"
 
     RestorablePair(tmp_path).run(scenario)

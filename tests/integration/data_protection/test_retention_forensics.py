@@ -181,7 +181,9 @@ def test_tags_from_sealed_copies_expire_at_both_parties(tmp_path, monkeypatch):
         await dev._submit(city.pair.provider, "retention.hold", decision, None)
         secrets = await exchange_secrets(city.pair, city.grant_id, ADA, CASE)
         provider = await city.lose_vault(REGISTRY)
-        assert len((await provider.access_logs.history.find([ADA])).accesses) == 1
+        while (found := await provider.access_logs.history.find([ADA])).unsearched:
+            await advance(city.pair, other_id)  # it had asked the holder before it was connected
+        assert len(found.accesses) == 1 and found.is_exhaustive
         assert search(provider, secrets - {ADA.encode()}), "the tags are back"
 
         await dev._submit(provider, "retention.release", decision, None)
