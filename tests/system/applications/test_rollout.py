@@ -215,7 +215,20 @@ def test_files_take_an_application_to_production_and_through_a_renewal(database,
         assert renewed == before.keys() - {widened}
         assert all(look_up(city, table) == used[table] for table in TABLES[:10])
         assert all(after[grant_id]["allows_exchange"] for grant_id in before)
-        assert not any(grant["denied"] for grant in city.list_grants().values())
+
+        # The node resends a lookup that is under way when its grant is renewed. The ledger has
+        # the first attempt as a denial, and no other.
+        attempts = city.portal.list_exchanges("A-1", reason="checking the renewal")
+        resent = [(x["grant_id"], x["failure"]["code"]) for x in attempts if x["failure"]]
+        in_use = [(x, "version-mismatch") for table in TABLES[:3] for x in used[table]]
+        assert Counter(resent) <= Counter(in_use)
+
+        def list_denied():
+            return {
+                x: grant["denied"] for x, grant in city.list_grants().items() if grant["denied"]
+            }
+
+        wait_for(lambda: list_denied() == {x: 1 for x, _ in resent}, "exactly these denials")
 
         def is_idle():
             query = "SELECT usename FROM pg_stat_activity WHERE usename IN ('test', 'production')"
