@@ -76,6 +76,7 @@ class CrashableCluster:
         self.reply: Reply | None = Reply({"id": "SYN-0007"}, 201)
         self.uncertified: list[str] = []
         self.steps: list[Action | None] = []
+        self.running_steps = 0
         self.suspended: list[asyncio.Task[Any]] = []
         self.loop = asyncio.get_running_loop()
         service.respond = self._respond
@@ -113,8 +114,10 @@ class CrashableCluster:
             while not all(map(each.consumer.balancer.is_responsive, node_ids)):
                 await asyncio.sleep(0.01)
 
-    def at_step(self, step: str, action: Action) -> None:
+    async def at_step(self, step: str, action: Action) -> None:
         """Run an action once the next write has completed a step."""
+        while self.running_steps:  # a provider can be the last to see that an outcome is certified
+            await asyncio.sleep(0.01)
         self.steps = [*[None] * list(STEPS).index(step), action]
 
     async def complete_step(self) -> None:
@@ -186,7 +189,11 @@ def run_scenarios(folder: Path, *scenarios: Callable[[CrashableCluster], Awaitab
         original = getattr(owner, name)
 
         async def run_step(*arguments: Any) -> Any:
-            result = await original(*arguments)
+            harness.running_steps += 1
+            try:
+                result = await original(*arguments)
+            finally:
+                harness.running_steps -= 1
             await harness.complete_step()
             return result
 
@@ -234,7 +241,7 @@ async def _crash_and_retry(
         if is_executor and step != "service called":
             await harness.suspend()
 
-    harness.at_step(step, crash)
+    await harness.at_step(step, crash)
     first = asyncio.create_task(harness.send(key))
     await crashed.wait()
     if victim == "desk":
@@ -290,7 +297,7 @@ async def _concurrent_retries_call_once(harness: CrashableCluster) -> None:
             patch.setattr(write_sender, "OVERDUE_MS", -60_000)
             results.append(await harness.send("c", "desk-2"))
 
-    harness.at_step("service called", retry)
+    await harness.at_step("service called", retry)
     assert await harness.send("c") == 201
     assert results == ["write-in-progress", "write-in-progress", "write-unknown"]
 
@@ -323,7 +330,7 @@ async def _outcome_waits_for_the_record_key(harness: CrashableCluster) -> None:
         async def remove_token() -> None:
             patch.setattr(Identity, "sign_record", Mock(side_effect=SigningUnavailable("removed")))
 
-        harness.at_step("service called", remove_token)
+        await harness.at_step("service called", remove_token)
         assert await harness.send("no key") == "write-in-progress"
     await harness.wait_until(
         lambda: getattr(harness.get_write("no key"), "result", None) is not None
@@ -372,7 +379,7 @@ async def _revocation_stops_call_or_response(harness: CrashableCluster) -> None:
         ("service called", "write-completed", 1),
     ):
         await harness.grant()
-        harness.at_step(step, revoke)
+        await harness.at_step(step, revoke)
         assert (await harness.send(step), harness.count_calls(step)) == (code, calls)
         assert (harness.get_grant().exchanges, harness.count_tags()) == (1, [1])
 
