@@ -27,6 +27,7 @@ from node.gateway.exchange.provider.shared_usage import SharedUsage
 from node.gateway.exchange.provider.subject_census import SubjectCensus
 from node.gateway.exchange.vault import Vault
 from node.gateway.exchange.vault.subject_counts import SubjectCounter, SubjectLimitExceeded
+from node.privacy.retention.enforcer import RETRY_S, RetentionEnforcer
 from node.replication.storage.scoped_store import ScopedStore
 from node.system.threads import in_thread
 
@@ -133,6 +134,32 @@ def test_stopping_node_hands_over_to_a_sibling_whose_restore_it_missed(
         for name in (FIRST, SECOND):
             await nodes[name].provider.usage._share()
         await restore(nodes, FIRST)
+        await nodes.stop(SECOND)
+        assert await grants.use(3) == {2}
+
+    run(tmp_path, scenario)
+
+
+def test_stopping_node_waits_for_a_sibling_whose_restored_vault_is_still_locked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    poll = RetentionEnforcer.poll
+
+    async def scenario(nodes: Siblings) -> None:
+        may_unlock = asyncio.Event()
+
+        async def poll_later(self: RetentionEnforcer) -> float:
+            await may_unlock.wait()
+            return await poll(self)
+
+        grants = await Grants().create(nodes, 3)
+        await back_up(nodes, FIRST)
+        await nodes.start(SECOND)
+        assert await grants.use(1) == {1}
+        monkeypatch.setattr(RetentionEnforcer, "poll", poll_later)
+        await restore(nodes, FIRST)
+        assert nodes[FIRST].vault.restore_state.is_locked
+        asyncio.get_running_loop().call_later(1.5 * RETRY_S, may_unlock.set)
         await nodes.stop(SECOND)
         assert await grants.use(3) == {2}
 

@@ -174,10 +174,13 @@ class SharedUsage:
                 await asyncio.wait_for(self._has_changed.wait(), POLL_S)
 
     async def stop(self) -> None:
-        """Hand over what the siblings do not know yet."""
+        """Hand over what the siblings do not know yet.
+
+        A sibling that has just been restored answers only once its vault is unlocked.
+        """
         self._unshared = dict.fromkeys(self._unshared, 0.0)
         with suppress(TimeoutError, Unavailable):
-            async with asyncio.timeout(CATCH_UP_S):
+            async with asyncio.timeout(RPC_TIMEOUT_S):
                 await self._share()  # first, because listing all grants may use up the timeout
                 # Treat every sibling as new, since one may have been restored between two polls.
                 self._responsive = frozenset()
