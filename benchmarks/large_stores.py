@@ -31,10 +31,11 @@ from support.cluster import build_command, run
 from support.control_groups import ControlGroup
 
 from benchmarks.ageing import jobs
+from benchmarks.ageing.lookup_client import LookupClient
 from benchmarks.ageing.manual_jobs import LAUNCHER
-from benchmarks.ageing.meter import LookupClient, Meter, get_pid, time_ms
 from benchmarks.figures import Comparison, Figures
 from benchmarks.machine import Primitives, usage
+from benchmarks.meter import Meter, get_pid, time_ms
 from benchmarks.settings import Settings
 from contracts.calendars import DAY_MS
 
@@ -114,7 +115,7 @@ def measure_jobs(aged: AgedConsortium) -> Figures:
     figures = {}
     for job in (jobs.ACCESS_TABLE, jobs.INDEXING, jobs.RECOUNT):
         with _run_cold(aged):
-            client, meter = LookupClient(aged), Meter(aged)
+            client, meter = LookupClient(aged), Meter(aged.cluster)
             pids = [get_pid(aged.cluster[job.department])]
             written_bytes = usage(pids).written_bytes
             cost = jobs.measure_job(aged, job, client, meter)
@@ -142,7 +143,7 @@ def measure_requests(aged: AgedConsortium) -> Figures:
             raise RuntimeError(f"the access log is incomplete: {log['providers']}")
 
     with _run_cold(aged), ThreadPoolExecutor(LOAD_CLIENTS) as pool:
-        meter = Meter(aged)
+        meter = Meter(aged.cluster)
         lone_ms = [time_ms(look_up) for _ in range(LONE_LOOKUPS)]
         written_bytes = -usage([get_pid(provider)]).written_bytes
         load = meter.measure(lambda: list(pool.map(look_up, range(LOAD_LOOKUPS))))

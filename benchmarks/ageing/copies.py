@@ -14,10 +14,10 @@ from support.cluster import Department, build_command, run
 from support.proposals import admit_department, init_new_department
 
 from benchmarks.ageing.manual_jobs import TIMEOUT_S
-from benchmarks.ageing.meter import Meter, get_pid, time_ms
 from benchmarks.ageing.storage import measure_directory_bytes
 from benchmarks.figures import Figures
 from benchmarks.machine import process_cpu_s, usage
+from benchmarks.meter import Meter, get_pid, time_ms
 from benchmarks.settings import AgeingSizes
 from cli.output import CommandError
 
@@ -38,7 +38,7 @@ def measure_audit(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         _kill_audit(*sync, *interrupted, after_s=KILLED_AFTER * sync_wall_ms / 1e3)
         resumed_ms, _ = _run_audit(*sync, *interrupted)
         arguments = ("openings", *source, *mirror, *quarter, "--tags", "--reason", "a benchmark")
-        openings = Meter(aged).measure_median(partial(_run_audit, *arguments), runs=3)
+        openings = Meter(aged.cluster).measure_median(partial(_run_audit, *arguments), runs=3)
     findings_ms, _ = _run_audit("report", *mirror, *quarter, "-o", str(folder / "first.html"))
     report_ms, _ = _run_audit("report", *mirror, *quarter, "-o", str(folder / "report.html"))
     return {

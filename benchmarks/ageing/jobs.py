@@ -11,9 +11,10 @@ from typing import NamedTuple
 from support.aged_consortium import AgedConsortium
 from support.aged_history import CONSUMER, PROVIDER, RECOUNTER, open_history, open_node_vault
 
+from benchmarks.ageing.lookup_client import LookupClient
 from benchmarks.ageing.manual_jobs import poll
-from benchmarks.ageing.meter import Cost, LookupClient, Meter, get_pid, time_ms
 from benchmarks.figures import Figures
+from benchmarks.meter import Cost, Meter, get_pid, time_ms
 from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 from node.gateway.exchange.batcher import ACKNOWLEDGEMENT_DELAY_S
@@ -52,7 +53,7 @@ def measure_indexing(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
     """
     _add_yesterday(aged, lookups=sizes.daily_lookups)
     with aged.run():
-        client, meter = LookupClient(aged), Meter(aged)
+        client, meter = LookupClient(aged), Meter(aged.cluster)
 
         def exchange() -> None:
             client.look_up()
@@ -99,7 +100,7 @@ def _measure_expiry_jobs(aged: AgedConsortium, jobs: Sequence[Job]) -> Figures:
         client = LookupClient(aged)
         _poll(aged, COMPARISON)
         _poll(aged, SCHEDULING)
-        meter = Meter(aged)
+        meter = Meter(aged.cluster)
         for job in jobs:
             cost = measure_job(aged, job, client, meter)
             figures[f"{job.label}, CPU ms"] = cost.total_cpu_ms
@@ -137,7 +138,7 @@ def measure_consents(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
     consents = aged.history.consents
     with aged.run():
         _poll(aged, SWEEP)  # a vault's first sweep checks every consent
-        sweep = Meter(aged).measure_median(partial(_poll, aged, SWEEP), runs=9)
+        sweep = Meter(aged.cluster).measure_median(partial(_poll, aged, SWEEP), runs=9)
     scopes = [Scope(each.consent_id, 0) for each in consents[:DESTROYED_CONSENTS]]
     with open_node_vault(aged.cluster[PROVIDER].folder) as vault:
         times_ms = [time_ms(partial(vault.scopes.destroy, scope)) for scope in scopes]

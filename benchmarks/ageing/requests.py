@@ -9,9 +9,9 @@ from support.write_load import wait_for
 
 from benchmarks.ageing.fixtures import preserve_directory
 from benchmarks.ageing.manual_jobs import TIMEOUT_S
-from benchmarks.ageing.meter import Meter
 from benchmarks.ageing.usage_stats import write_daily_usage
 from benchmarks.figures import Figures
+from benchmarks.meter import Meter
 from benchmarks.settings import AgeingSizes
 from contracts.calendars import DAY_MS
 
@@ -26,7 +26,9 @@ def measure_my_data(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
             raise RuntimeError(f"the access log is incomplete: {log['providers']}")
 
     with aged.run():
-        cost = Meter(aged).measure_median(fetch_first_page, runs=len(aged.history.plan.persons))
+        cost = Meter(aged.cluster).measure_median(
+            fetch_first_page, runs=len(aged.history.plan.persons)
+        )
     return {
         "first page, CPU ms": cost.total_cpu_ms,
         "first page, provider's CPU ms": cost.cpu_ms[PROVIDER],
@@ -52,7 +54,7 @@ def measure_unindexed(aged: AgedConsortium, sizes: AgeingSizes) -> Figures:
 
     def measure_search_ms() -> float:
         with aged.run():
-            return Meter(aged).measure_median(search, runs=15).cpu_ms[PROVIDER]
+            return Meter(aged.cluster).measure_median(search, runs=15).cpu_ms[PROVIDER]
 
     with open_history(aged.cluster.folder, history) as writer:
         writer.add_lookups([(history.grants[0], ADA)])
@@ -93,7 +95,7 @@ def measure_overview(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         height = node.client("operator").get("/v1/status")["certified_height"]
         wait_for(lambda: get_counted_height() >= height, "the statistics", timeout_s=TIMEOUT_S)
         browser.post("/console", data={"secret": node.tokens["steward"]})
-        meter = Meter(aged)
+        meter = Meter(aged.cluster)
         week_ms = meter.measure_median(partial(show, "week")).cpu_ms[PROVIDER]
         year_ms = meter.measure_median(partial(show, "year")).cpu_ms[PROVIDER]
     return {

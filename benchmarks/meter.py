@@ -1,15 +1,11 @@
-"""Measures from outside what an action costs the nodes of an aged consortium."""
+"""Measures from outside what an action costs the nodes of a cluster."""
 
-import statistics
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from itertools import count
 from typing import NamedTuple
 
-from support.aged_consortium import SOURCE_RESIDENTS, AgedConsortium
-from support.aged_history import format_resident
-from support.cluster import Department
+from support.cluster import Cluster, Department
 from support.write_load import wait_for
 
 from benchmarks.machine import process_cpu_s, usage
@@ -48,8 +44,8 @@ def get_pid(node: Department) -> int:
 class Meter:
     """Measures actions on running nodes. Creating it waits until they are idle."""
 
-    def __init__(self, aged: AgedConsortium) -> None:
-        self._pids = {name: get_pid(node) for name, node in aged.cluster.departments.items()}
+    def __init__(self, cluster: Cluster) -> None:
+        self._pids = {name: get_pid(node) for name, node in cluster.departments.items()}
         self._idle_load = dict.fromkeys(self._pids, 0.0)
         wait_for(self._is_idle, "idle nodes", timeout_s=120)
         samples = [self.measure(lambda: time.sleep(IDLE_SAMPLE_S)) for _ in range(3)]
@@ -89,27 +85,3 @@ def time_ms(action: Callable[[], object]) -> float:
     started_s = time.perf_counter()
     action()
     return 1e3 * (time.perf_counter() - started_s)
-
-
-class LookupClient:
-    """Looks up one resident after another. Creating it warms up the nodes."""
-
-    def __init__(self, aged: AgedConsortium) -> None:
-        self._aged = aged
-        self._numbers = count()
-        self.measure_median_ms(3)
-
-    def look_up(self) -> None:
-        """Look up the next resident."""
-        person = format_resident(next(self._numbers) % SOURCE_RESIDENTS)
-        self._aged.look_up(self._aged.history.grants[0], person)
-
-    def look_up_concurrently(self, lookups: int, clients: int) -> None:
-        """Perform a number of lookups, `clients` at a time."""
-        with ThreadPoolExecutor(clients) as pool:
-            for running in [pool.submit(self.look_up) for _ in range(lookups)]:
-                running.result()
-
-    def measure_median_ms(self, lookups: int) -> float:
-        """Return the median latency of a number of lookups."""
-        return statistics.median(time_ms(self.look_up) for _ in range(lookups))
