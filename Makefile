@@ -101,11 +101,11 @@ fuzz: $(STAMP) ## Fuzz the peer protocol (SECONDS=60; CORPUS=directory saves the
 mutants: $(STAMP) ## Run mutation tests on the consensus package (PATTERN="consensus.log*")
 	WORKERS=$(WORKERS) bash scripts/run_mutation_tests.sh $(PATTERN)
 
-bench: $(STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
+bench: $(STAMP) ## Benchmark a local cluster (AGAINST=commit, QUICK=1, WORKLOAD=ageing, ROW=expiry, OTHER_SHAPE=1, SCENARIO=frozen-node, JSON=file, PROFILE=directory, FLAMES=directory)
 ifdef AGAINST
 	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks.compare '$(AGAINST)' $(addprefix --workload=,$(WORKLOAD)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(JSON),--json $(JSON))
 else
-	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --ageing-row=,$(ROW)) $(addprefix --scenario=,$(SCENARIO)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
+	PYTHONPATH=tests:examples $(BIN)/python -m benchmarks $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(addprefix --row=,$(ROW)) $(if $(OTHER_SHAPE),--other-shape) $(addprefix --scenario=,$(SCENARIO)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
 endif
 
 leader-loss: $(STAMP) ## Measure failover time after kill -9 of the leader, and that of etcd if installed (KILLS=50)

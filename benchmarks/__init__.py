@@ -1,6 +1,6 @@
 """Benchmarks of real node processes through their public interfaces: `make bench`.
 
-    python -m benchmarks [--quick] [--workload NAME] [--rows N] [--json FILE] [--profile DIRECTORY]
+    python -m benchmarks [--quick] [--workload NAME] [--row NAME] [--json FILE]
 
 Each workload bootstraps a cluster, warms it up and measures it several times. A result is the
 median of the runs, with their range. The same invocation measures the underlying primitives

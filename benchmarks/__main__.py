@@ -38,13 +38,14 @@ from benchmarks import (
     sealed_copies,
     services,
 )
-from benchmarks.ageing.workload import ROWS, ageing
-from benchmarks.figures import BenchmarkResults, Comparison, Figures, Result, Situation
+from benchmarks.ageing import workload as ageing
+from benchmarks.features import workload as features
+from benchmarks.figures import BenchmarkResults, Comparison, FeatureCost, Figures, Result, Situation
 from benchmarks.machine import Primitives, measure_primitives
 from benchmarks.settings import QUICK, Settings
 
 Workload = Callable[
-    [Path, Settings, Primitives], Iterable[Result | Comparison | Situation | Figures]
+    [Path, Settings, Primitives], Iterable[Result | Comparison | Situation | FeatureCost | Figures]
 ]
 
 WORKLOADS: dict[str, Workload] = {
@@ -67,7 +68,8 @@ WORKLOADS: dict[str, Workload] = {
     "audit": audit_mirror.audit_mirror,
     "exports": exports.exports,
     "lookups": lookups.lookups,
-    "ageing": ageing,
+    "features": features.features,
+    "ageing": ageing.ageing,
     "restore": restore.restore,
     "availability": availability.availability,
     "scale-out": scale_out.scale_out,
@@ -81,14 +83,15 @@ ONLY_BY_NAME = ("availability", "scale-out", "large-stores")
 @click.command()
 @click.option("--quick", is_flag=True, help="Shorter and fewer runs.")
 @click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Run only this workload.")
-@click.option("--rows", type=click.IntRange(1), help="Rows to export in the exports workload.")
+@click.option("--export-rows", type=click.IntRange(1), help="Rows in the exports workload.")
 @click.option(
-    "--ageing-row",
-    "ageing_rows",
-    type=click.Choice(list(ROWS)),
+    "--row",
+    "rows",
+    type=click.Choice([*ageing.ROWS, *features.ROWS]),
     multiple=True,
-    help="Measure only this row of the ageing workload. Repeatable.",
+    help="Measure only this row of the ageing or features workload. Repeatable.",
 )
+@click.option("--other-shape", is_flag=True, help="Use the features workload's second inputs.")
 @click.option(
     "--scenario",
     "scenarios",
@@ -102,8 +105,9 @@ ONLY_BY_NAME = ("availability", "scale-out", "large-stores")
 def main(
     quick: bool,
     workload: str | None,
-    rows: int | None,
-    ageing_rows: tuple[str, ...],
+    export_rows: int | None,
+    rows: tuple[str, ...],
+    other_shape: bool,
     scenarios: tuple[str, ...],
     json_path: Path | None,
     profile: Path | None,
@@ -114,7 +118,8 @@ def main(
     settings = replace(
         QUICK if quick else Settings(), profile=profile, flames=flames, scenarios=scenarios
     )
-    settings = replace(settings, export_rows=rows or settings.export_rows, ageing_rows=ageing_rows)
+    settings = replace(settings, export_rows=export_rows or settings.export_rows)
+    settings = replace(settings, rows=rows, is_other_shape=other_shape)
     names = [workload] if workload else [name for name in WORKLOADS if name not in ONLY_BY_NAME]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)

@@ -93,6 +93,31 @@ class Situation:
     notes: str
 
 
+@dataclass(frozen=True, slots=True)
+class FeatureCost:
+    """One line of workload `features`.
+
+    Attributes:
+        figure: The feature and the unit, such as "Lookup in CSV, provider's CPU ms".
+        size: The input, such as "10,000 rows".
+        floor: What `floor_value` was measured on, in the same run and the same unit.
+        target: The ratio that is aimed at, such as "≤ 2".
+    """
+
+    figure: str
+    size: str
+    value: float
+    floor: str
+    floor_value: float
+    target: str = "≤ 2"
+
+    def format_cells(self) -> list[str]:
+        """Return the attributes as text, with the ratio before the target."""
+        value, floor_value = format_figure(self.value), format_figure(self.floor_value)
+        ratio = f"{self.value / self.floor_value:.2f}" if self.floor_value else ""
+        return [self.figure, self.size, value, self.floor, floor_value, ratio, self.target]
+
+
 @dataclass(slots=True)
 class BenchmarkResults:
     """All results of one benchmark invocation, and the measured primitives.
@@ -105,15 +130,18 @@ class BenchmarkResults:
     results: list[Result] = field(default_factory=list)
     comparisons: list[Comparison] = field(default_factory=list)
     situations: list[Situation] = field(default_factory=list)
+    features: list[FeatureCost] = field(default_factory=list)
     figures: Figures = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
 
-    def add(self, result: Result | Comparison | Situation | Figures) -> None:
+    def add(self, result: Result | Comparison | Situation | FeatureCost | Figures) -> None:
         """Add a row to the table that it belongs to."""
         if isinstance(result, Comparison):
             self.comparisons.append(result)
         elif isinstance(result, Situation):
             self.situations.append(result)
+        elif isinstance(result, FeatureCost):
+            self.features.append(result)
         elif isinstance(result, dict):
             self.figures |= result
         else:
@@ -160,6 +188,8 @@ class BenchmarkResults:
             console.print(_tabulate_comparisons(self.comparisons))
         if self.situations:
             console.print(_tabulate_situations(self.situations))
+        if self.features:
+            console.print(_tabulate_features(self.features))
         if self.figures:
             console.print(_tabulate_figures(self.figures))
         for result in self.results:
@@ -183,6 +213,7 @@ class BenchmarkResults:
             "results": [asdict(result) for result in self.results],
             "comparisons": [asdict(each) | {"ratio": each.ratio} for each in self.comparisons],
             "situations": [asdict(each) for each in self.situations],
+            "features": [asdict(each) for each in self.features],
             "figures": self.figures,
             "failures": self.failures,
         }
@@ -246,6 +277,15 @@ def _tabulate_situations(situations: Sequence[Situation]) -> Table:
             _format_cell(each.recovery_s, ".1f"),
             each.notes,
         )
+    return table
+
+
+def _tabulate_features(costs: Sequence[FeatureCost]) -> Table:
+    table = Table("figure", title="features")
+    for name in ("size", "value", "floor", "its value", "ratio", "target"):
+        table.add_column(name, justify="right")
+    for each in costs:
+        table.add_row(*each.format_cells())
     return table
 
 

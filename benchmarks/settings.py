@@ -45,7 +45,9 @@ class Settings:
         audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
         stored_lookups: The two sizes in workload `large-stores`.
         restored_lookups: Lookups on the ledger in workload `restore`.
-        ageing_rows: The rows that workload `ageing` measures. Empty means all.
+        rows: The rows that workload `ageing` or `features` measures. Empty means all.
+        feature_divisor: Divides the sizes of the inputs in workload `features`.
+        is_other_shape: Workload `features` uses its second set of inputs.
         scenarios: The scenarios that workload `availability` plays. Empty means its usual ones.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
         flames: Directory for flame graphs, with a subdirectory per workload (`benchmarks.flames`).
@@ -65,7 +67,9 @@ class Settings:
     stored_lookups: tuple[int, int] = (20_000, 2_000_000)
     restored_lookups: int = 50_000
     ageing: AgeingSizes = field(default_factory=AgeingSizes)
-    ageing_rows: tuple[str, ...] = ()
+    rows: tuple[str, ...] = ()
+    feature_divisor: int = 1
+    is_other_shape: bool = False
     scenarios: tuple[str, ...] = ()
     profile: Path | None = None
     flames: Path | None = None
@@ -89,5 +93,6 @@ QUICK = Settings(
     audited_exchanges=(10_000, 50_000),
     stored_lookups=(20_000, 100_000),
     restored_lookups=2_000,
+    feature_divisor=10,
     ageing=AgeingSizes(grants=40, lookups=60, consents=20, daily_lookups=200, backlog=30),
 )

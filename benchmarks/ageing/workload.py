@@ -35,7 +35,7 @@ def ageing(directory: Path, settings: Settings, _primitives: Primitives) -> Iter
     """Requests, jobs and disk space of a young and an old consortium."""
     built: dict[Plan, AgedConsortium] = {}
     errors = []
-    for row in settings.ageing_rows or ROWS:
+    for row in settings.rows or ROWS:
         make_plans, measure = ROWS[row]
         plans = make_plans(settings.ageing)
         for plan in plans:

@@ -1,0 +1,3 @@
+"""Rows about the Python client, with and without verification."""
+
+ROWS = {}

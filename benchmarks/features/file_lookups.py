@@ -1,0 +1,3 @@
+"""Rows about lookups in files, and new editions."""
+
+ROWS = {}

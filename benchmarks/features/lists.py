@@ -1,0 +1,3 @@
+"""Rows about tables, searches and bulk changes."""
+
+ROWS = {}

@@ -1,0 +1,3 @@
+"""Rows about workbooks and wide tables."""
+
+ROWS = {}

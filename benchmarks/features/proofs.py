@@ -1,0 +1,3 @@
+"""Rows about an auditor's proofs."""
+
+ROWS = {}

@@ -1,0 +1,3 @@
+"""Rows about `dataset add`."""
+
+ROWS = {}

@@ -1,0 +1,3 @@
+"""Rows about services' responses."""
+
+ROWS = {}
