@@ -284,7 +284,7 @@ def restrict_to_rules[Value](value: Value, rules: int) -> Value:
     Raises:
         RulesNotInForce: A union member or an enumeration value needs a later rules version.
     """
-    if type(value) in _STABLE_TYPES:
+    if required_rules_version(value) <= rules:
         return value
     restricted: Value = _reset_later_fields(value, rules)
     if (required := required_rules_version(restricted)) > rules:
