@@ -30,6 +30,7 @@ from benchmarks import (
     ledgers,
     lookups,
     members,
+    memory,
     personal_data,
     reads,
     records,
@@ -70,14 +71,15 @@ WORKLOADS: dict[str, Workload] = {
     "lookups": lookups.lookups,
     "features": features.features,
     "ageing": ageing.ageing,
+    "memory": memory.memory,
     "restore": restore.restore,
     "availability": availability.availability,
     "scale-out": scale_out.scale_out,
     "large-stores": large_stores.large_stores,
 }
 
-ONLY_BY_NAME = ("availability", "scale-out", "large-stores")
-"""Workloads that need root, and so are not part of a full run."""
+ONLY_BY_NAME = ("availability", "scale-out", "large-stores", "memory")
+"""Workloads that need root or half an hour, and so are not part of a full run."""
 
 
 @click.command()

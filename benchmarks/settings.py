@@ -45,6 +45,7 @@ class Settings:
         audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
         stored_lookups: The two sizes in workload `large-stores`.
         restored_lookups: Lookups on the ledger in workload `restore`.
+        mixed_load_s: Duration of workload `memory`.
         rows: The rows that workload `ageing` or `features` measures. Empty means all.
         feature_divisor: Divides the sizes of the inputs in workload `features`.
         is_other_shape: Workload `features` uses its second set of inputs.
@@ -66,6 +67,7 @@ class Settings:
     audited_exchanges: tuple[int, ...] = (10_000, 1_000_000)
     stored_lookups: tuple[int, int] = (20_000, 2_000_000)
     restored_lookups: int = 50_000
+    mixed_load_s: float = 1_800.0
     ageing: AgeingSizes = field(default_factory=AgeingSizes)
     rows: tuple[str, ...] = ()
     feature_divisor: int = 1
@@ -93,6 +95,7 @@ QUICK = Settings(
     audited_exchanges=(10_000, 50_000),
     stored_lookups=(20_000, 100_000),
     restored_lookups=2_000,
+    mixed_load_s=180.0,
     feature_divisor=10,
     ageing=AgeingSizes(grants=40, lookups=60, consents=20, daily_lookups=200, backlog=30),
 )
