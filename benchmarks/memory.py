@@ -64,7 +64,7 @@ class _Load:
         self._browser.timeout = httpx2.Timeout(60)
         self._browser.post(f"{url}/console", data={"secret": self._consumer.tokens["steward"]})
         self.activities: list[tuple[Callable[[], None], float]] = [
-            *[(self._look_up, 0.2)] * 4,
+            *[(self._look_up, 0.2)] * 16,  # fills every cache of exchanges within the run
             (self._look_up_in_file, 0.5),
             (self._call, 0.5),
             (self._open_page, 3),
