@@ -8,6 +8,7 @@ import click
 import msgspec
 
 from cli.output import CommandError
+from common.file_limits import SETTINGS_FILE
 from common.files import open_replacement, replace_file
 from common.text_files import read_text_file
 
@@ -53,7 +54,7 @@ def load(name: str) -> SavedContext:
     if path.stat().st_mode & 0o077:
         raise CommandError(f"other users can access {path}", f"Run `chmod 600 {path}`.")
     try:
-        return msgspec.json.decode(read_text_file(path), type=SavedContext)
+        return msgspec.json.decode(read_text_file(path, SETTINGS_FILE), type=SavedContext)
     except msgspec.DecodeError, UnicodeDecodeError:
         remedy = f"Run `concordat logout {name}`, and log in again."
         raise CommandError(f"{path} is corrupt", remedy) from None
@@ -85,7 +86,7 @@ def read_current_name() -> str | None:
     path = get_directory() / "current"
     if not os.path.isfile(path):  # a service user may have no access to HOME
         return None
-    return read_text_file(path).decode(errors="replace").strip() or None
+    return read_text_file(path, SETTINGS_FILE).decode(errors="replace").strip() or None
 
 
 def get_requested_name() -> str | None:

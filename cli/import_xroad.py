@@ -10,8 +10,15 @@ import click
 from cli.client import connect, node_options
 from cli.output import CommandError, Output, console, output_options
 from cli.xroad import REASONS, Grants, ImportResult, Side, convert_records, iter_records
+from common.bounded_files import FileLimit
 from common.click_types import ExistingFile
+from common.file_limits import SETTINGS_FILE
 from common.text_files import read_text_file
+
+MONITORING_FILE = FileLimit(
+    "a file of X-Road monitoring data", 128 * 1024 * 1024, "Export shorter periods."
+)
+"""A record takes about 1 kB, and a security server returns 10,000 at a time."""
 
 ROUTES = {"producer": "/v1/reports", "client": "/v1/reports/acknowledgements"}
 
@@ -80,7 +87,7 @@ def import_xroad(
 def _read_records(files: tuple[Path, ...]) -> Iterator[object]:
     for file in files:
         try:
-            yield from iter_records(read_text_file(file).decode())
+            yield from iter_records(read_text_file(file, MONITORING_FILE).decode())
         except ValueError as error:
             raise CommandError(
                 f"{file} is not JSON: {error}", "See docs/reference/cli.md."
@@ -89,7 +96,7 @@ def _read_records(files: tuple[Path, ...]) -> Iterator[object]:
 
 def _read_grants(file: Path) -> Grants:
     try:
-        entries = json.loads(read_text_file(file).decode())
+        entries = json.loads(read_text_file(file, SETTINGS_FILE).decode())
         return {
             (entry["client"], entry["service"]): {"grant_id": entry["grant_id"]}
             | {name: entry[name] for name in ("fields", "application") if name in entry}

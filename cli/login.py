@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from audit.proofs.trust import TrustRoot
+from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot
 from cli import contexts
 from cli.client import CaOption, connect, describe_identity, find_ca
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
@@ -68,7 +68,7 @@ def login(
     if voters_path is not None:
         if genesis is None:
             raise click.UsageError("--voters needs --genesis")
-        chain = read_text_file(voters_path)
+        chain = read_text_file(voters_path, VOTER_CHAIN_FILE)
         summary["anchor"] = save_voter_chain(parse_genesis_file(genesis.encode()), chain, client)
     contexts.save(name, saved)
     _switch_to(name)

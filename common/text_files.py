@@ -7,23 +7,28 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import IO
 
+from common.bounded_files import FileLimit, FileTooLarge, read_up_to
+from common.file_limits import PEM_FILE, SECRET_FILE
 from common.paths import is_regular_file
 from ledger.text_files import MARK_BYTES_MAX, normalize_text, select_codec
 
 
-def read_text_file(path: Path, *, bytes_max: int | None = None) -> bytes:
-    """Return a file's content as `normalize_text` converts it. Raises OSError.
+def read_text_file(source: Path | IO[bytes], limit: FileLimit) -> bytes:
+    """Return a file's content as `normalize_text` converts it. Raises the errors of `read_file`.
 
     Args:
-        bytes_max: The format's size limit. A larger file yields more bytes than this, but is not
-            read to its end.
+        limit: Applies to the converted text, so that mailing a file cannot make it too large.
     """
-    if bytes_max is None:
-        return normalize_text(path.read_bytes())
-    raw_bytes_max = 4 * bytes_max  # a line feed grows most: to four bytes as CRLF in UTF-16
-    with path.open("rb") as file:
-        data = file.read(raw_bytes_max + 1)
-    return data if len(data) > raw_bytes_max else normalize_text(data)
+    # A line feed grows most: to two bytes as CRLF, and to four in UTF-16.
+    data = read_up_to(source, 4 * limit.bytes_max + MARK_BYTES_MAX)
+    if data is not None and (
+        select_codec(data) == "utf-16"
+        or len(data) - data.count(b"\r") <= limit.bytes_max + MARK_BYTES_MAX
+    ):
+        text = normalize_text(data)
+        if len(text) <= limit.bytes_max + 1:  # the final line feed may have been added
+            return text
+    raise FileTooLarge(source, limit)
 
 
 def read_text_lines(file: IO[bytes], *, line_length_max: int) -> Iterator[bytes]:
@@ -38,13 +43,14 @@ def read_text_lines(file: IO[bytes], *, line_length_max: int) -> Iterator[bytes]
 
 
 def read_standard_input() -> str:
-    """Return the text of a pipe or redirected file, with U+FFFD for undecodable bytes."""
-    return normalize_text(sys.stdin.buffer.read()).decode(errors="replace")
+    """Return a secret from a pipe or redirected file, with U+FFFD for undecodable bytes."""
+    return read_text_file(sys.stdin.buffer, SECRET_FILE).decode(errors="replace")
 
 
 def read_pem_file(path: Path) -> str:
     """Return a PEM file as the ASCII that `ssl` requires. Raises OSError."""
-    return read_text_file(path).decode("ascii", "ignore")  # only comments have other characters
+    # Only comments have other characters.
+    return read_text_file(path, PEM_FILE).decode("ascii", "ignore")
 
 
 def is_utf16_file(path: Path) -> bool:

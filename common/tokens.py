@@ -11,6 +11,7 @@ from pathlib import Path
 
 import httpx2
 
+from common.file_limits import SECRET_FILE
 from common.text_files import read_text_file
 from ledger.timestamps import format_time
 
@@ -45,11 +46,12 @@ def read_token(argument: str | None) -> str:
     if argument.startswith("@"):
         origin = f"the token file {argument[1:]}"
         try:
-            token = read_text_file(Path(argument[1:])).decode(errors="replace").strip()
+            content = read_text_file(Path(argument[1:]), SECRET_FILE)
         except OSError as error:
             raise InvalidToken(
                 f"{origin} cannot be read: {error.strerror}", "Check the path."
             ) from None
+        token = content.decode(errors="replace").strip()
     elif os.path.isfile(argument):  # False for a token that is too long for a path
         raise InvalidToken("the value is a file name, not a token", f"Write @{argument}")
     if not re.fullmatch("[!-~]+", token):

@@ -25,6 +25,7 @@ from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile, translation_option
+from common.file_limits import GENESIS_FILE
 from common.founding import describe_fault_tolerance
 from common.i18n import Language
 from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
@@ -743,8 +744,8 @@ def _summarize_action(action: dict[str, Any]) -> str:
 
 def _read_json(path: Path) -> Any:
     try:
-        return json.loads(read_text_file(path))
-    except (OSError, ValueError) as error:
+        return json.loads(read_text_file(path, GENESIS_FILE))
+    except (ValueError, RecursionError) as error:
         raise CommandError(
             f"{path}: {error}", "Pass the file that `concordat-node` created."
         ) from None

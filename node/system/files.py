@@ -15,6 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO
 
+from common.file_limits import PEM_FILE, SECRET_FILE
 from common.files import find_temporary_files, fsync_directory, open_replacement
 from common.paths import is_directory, path_exists
 from common.permissions import is_private
@@ -62,7 +63,7 @@ def unavailable(error: OSError, path: Path | None = None) -> Unavailable:
     """Convert an `OSError` to `Unavailable` with a remedy. `path` overrides its file name."""
     filename = path if path is not None else error.filename
     prefix = "" if filename is None else f"{filename}: "
-    remedy = _REMEDIES.get(error.errno or 0, _DEFAULT_REMEDY)
+    remedy = getattr(error, "remedy", _REMEDIES.get(error.errno or 0, _DEFAULT_REMEDY))
     return Unavailable(f"{prefix}{error.strerror or error}", remedy=remedy)
 
 
@@ -130,7 +131,7 @@ def read_secret(name: str, value: str, base: Path) -> str:
             )
         source = base / value
         check_private(source, ConfigInvalid)
-        return read_text_file(source).decode().strip()
+        return read_text_file(source, SECRET_FILE).decode().strip()
     except ConfigInvalid as error:
         raise ConfigInvalid(f"{name}: {error}", remedy=error.remedy) from None
     except OSError as error:
@@ -165,7 +166,9 @@ def as_utf8_file(path: Path) -> AbstractContextManager[Path]:
 
     OpenSSL skips the byte order mark of UTF-8 by itself.
     """
-    return temporary_file(read_text_file(path)) if is_utf16_file(path) else nullcontext(path)
+    return (
+        temporary_file(read_text_file(path, PEM_FILE)) if is_utf16_file(path) else nullcontext(path)
+    )
 
 
 def write_atomically(path: Path, content: bytes, *, mode: int = 0o644) -> None:

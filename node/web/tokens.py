@@ -39,6 +39,7 @@ from shlex import quote
 import msgspec
 import structlog
 
+from common.file_limits import TOKENS_FILE
 from common.text_files import read_text_file
 from contracts.calendars import DAY_MS
 from ledger.codec import text_error
@@ -326,7 +327,7 @@ class TokenStore:
         except OSError as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error.strerror}") from None
         try:
-            content = json.loads(read_text_file(self.path))
+            content = json.loads(read_text_file(self.path, TOKENS_FILE))
             version = content["version"] if isinstance(content, dict) else 0
             check_version(str(self.path), version, FILE_VERSION, ConfigInvalid)
             tokens = [

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from pyrage import RecipientError, x25519
 
+from common.file_limits import SECRET_FILE
 from common.paths import path_exists
 from common.text_files import read_text_file
 from node.config import Config
@@ -36,7 +37,7 @@ def read_backup_key(config: Config) -> tuple[x25519.Recipient, bytes]:
     path = find_backup_key(config)
     try:
         check_private(path, IdentityInvalid)
-        recipient, mac_key = read_text_file(path).decode("ascii").split()
+        recipient, mac_key = read_text_file(path, SECRET_FILE).decode("ascii").split()
         key = x25519.Recipient.from_str(recipient), bytes.fromhex(mac_key)
         if len(key[1]) != MAC_BYTES:
             raise ValueError

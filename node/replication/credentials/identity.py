@@ -38,6 +38,7 @@ from typing import NamedTuple
 
 import structlog
 
+from common.file_limits import SECRET_FILE, SETTINGS_FILE
 from common.files import fsync_directory
 from common.paths import path_exists
 from common.text_files import read_text_file
@@ -240,7 +241,7 @@ def load_signer(path: Path) -> SigningKey:
 def _load_token_signer(path: Path) -> Pkcs11Signer | None:
     """Return the key that a file refers to, or None if the file is not a readable reference."""
     try:
-        text = read_text_file(path).decode()
+        text = read_text_file(path, SECRET_FILE).decode()
     except OSError, ValueError:
         return None
     if not text.startswith(SCHEME):
@@ -428,7 +429,7 @@ def read_key_file(path: Path) -> bytes:
     """
     try:
         check_private(path, IdentityInvalid)
-        content = bytes.fromhex(read_text_file(path).decode("ascii").strip())
+        content = bytes.fromhex(read_text_file(path, SECRET_FILE).decode("ascii").strip())
     except FileNotFoundError:
         raise KeysLost(f"cannot read {path}: it does not exist") from None
     except OSError as error:
@@ -484,7 +485,7 @@ def read_disabled_marker(directory: Path) -> DisabledMarker | None:
     """Return the marker if the keys are disabled, or None. An unreadable one means a rollback."""
     path = directory / "disabled.json"
     try:
-        content = json.loads(read_text_file(path))
+        content = json.loads(read_text_file(path, SETTINGS_FILE))
         return DisabledMarker(str(content["status"]), str(content["detail"]))
     except FileNotFoundError:
         return None

@@ -10,7 +10,7 @@ from contextlib import closing
 import structlog
 
 from audit.proofs.build import Unprovable
-from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
+from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot, UnconfirmedProof, describe_anchor
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
@@ -38,7 +38,7 @@ def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
     """
     path = config.path(config.node.voters)
     try:
-        return TrustRoot(genesis, read_text_file(path)).anchor
+        return TrustRoot(genesis, read_text_file(path, VOTER_CHAIN_FILE)).anchor
     except FileNotFoundError:
         return None
     except OSError as error:

@@ -28,6 +28,7 @@ from typing import Literal, get_args
 
 from cryptography import x509
 
+from common.file_limits import PEM_FILE
 from common.i18n import N_
 from common.paths import path_exists
 from common.text_files import read_text_file
@@ -271,7 +272,7 @@ def certificate_expiry_ms(config: Config) -> int | None:
 
 def _read_expiry_ms(certificate_file: Path) -> int:
     try:
-        chain = x509.load_pem_x509_certificates(read_text_file(certificate_file))
+        chain = x509.load_pem_x509_certificates(read_text_file(certificate_file, PEM_FILE))
         return min(int(certificate.not_valid_after_utc.timestamp() * 1000) for certificate in chain)
     except ValueError:
         raise ConfigInvalid(

@@ -7,6 +7,7 @@ from concordat_client import TrustRoot, check_proof, encoding
 from support.mailed_files import MAILINGS
 from support.paths import VECTORS
 
+from common.bounded_files import FileLimit, FileTooLarge
 from common.text_files import read_text_file, read_text_lines
 from common.tokens import read_token
 from ledger.genesis import parse_genesis_file
@@ -23,7 +24,7 @@ def test_mailed_file_is_restored(mailing: str, tmp_path: Path) -> None:
         return tmp_path / name
 
     assert (
-        read_text_file(mail(TEXT), bytes_max=len(TEXT))
+        read_text_file(mail(TEXT), FileLimit("a text", len(TEXT)))
         == encoding.read_text_file(mail(TEXT))
         == TEXT
     )
@@ -44,4 +45,7 @@ def test_other_changes_are_kept(data: bytes) -> None:
 
 def test_oversized_file_is_not_truncated_to_a_valid_one(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"a" + b"\n" * 99 + b"b")
-    assert len(read_text_file(tmp_path / "file", bytes_max=10)) == 41
+    with pytest.raises(
+        FileTooLarge, match="file: it is larger than 10 bytes, the limit for a text"
+    ):
+        read_text_file(tmp_path / "file", FileLimit("a text", 10))
