@@ -12,8 +12,8 @@ import click
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.bundle import ContentReader
-from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_envelope
-from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
+from audit.proofs.format import PROOF_FILE, InvalidProof, parse_envelope
+from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
 from audit.sources.mirror_source import (
@@ -134,8 +134,8 @@ def check(
         raise click.UsageError("pass either --content or --extract")
     self_test()
     genesis = require_genesis(genesis_path)
-    data = read_text_file(file, bytes_max=PROOF_BYTES_MAX)
-    voters = None if voters_path is None else read_text_file(voters_path)
+    data = read_text_file(file, PROOF_FILE)
+    voters = None if voters_path is None else read_text_file(voters_path, VOTER_CHAIN_FILE)
     if target is not None:
         token = load_credentials(target, token)
     store = TrustedCheckpointStore()

@@ -21,7 +21,7 @@ from audit.evidence.format import VerifiedEvidence, check_evidence
 from audit.evidence.statements import CheckpointSignature, Statements, parse_served_proposal
 from audit.leaves import compute_roots, read_ledger_id
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.trust import TrustRoot
+from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.sources.replayed_source import with_derived_keys
@@ -162,7 +162,7 @@ def _print_result(
 
 
 def _load_anchors(genesis: GenesisFile, voters_path: Path | None) -> list[Anchor]:
-    voters = None if voters_path is None else read_text_file(voters_path)
+    voters = None if voters_path is None else read_text_file(voters_path, VOTER_CHAIN_FILE)
     saved = TrustedCheckpointStore().list_anchors(genesis.ledger_id)
     return [TrustRoot(genesis, voters).anchor, *saved]
 
