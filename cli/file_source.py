@@ -14,6 +14,7 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
+from common.file_limits import SECRET_FILE, SETTINGS_FILE
 from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.catalogue import FieldType, Query, SourceField
@@ -179,12 +180,14 @@ class TableSourcePlan(SourcePlan):
             with command_errors():
                 if is_new:
                     write_atomically(path, self.password, mode=0o600)
-                elif self.password and read_text_file(path).strip() != self.password:
+                elif self.password and read_text_file(path, SECRET_FILE).strip() != self.password:
                     raise CommandError(f"{path} has another password", "Remove it, or pass --name.")
             with SourcePlan.install(self, client):
                 yield
         except BaseException:
-            if is_new and f'"{path.name}"'.encode() not in read_text_file(self.config.file):
+            if is_new and f'"{path.name}"'.encode() not in read_text_file(
+                self.config.file, SETTINGS_FILE
+            ):
                 path.unlink(missing_ok=True)
             raise
 
