@@ -59,7 +59,7 @@ class XmlDocument:
             raise InvalidXml(f"the XML is not well-formed at line {error.lineno}") from None
         if self.root.getroottree().docinfo.xml_version != "1.0":
             raise InvalidXml("only XML 1.0 is supported")
-        _check_nesting(self.root)
+        check_nesting(self.root)
 
     def check_includes(self, *, attachments: Collection[str]) -> None:
         """Raise InvalidXml if a request could make the service read a file or a URL.
@@ -156,13 +156,15 @@ def _check_not_overridden(element: Element, *, has_value: bool) -> None:
             raise InvalidXml("an identifier is overridden by href or xsi:nil; remove the attribute")
 
 
-def _check_nesting(root: Element) -> None:
+def check_nesting(root: Element) -> None:
     """Bound the lists that libxml2 searches linearly, which would otherwise take quadratic time."""
     depth = 0
     for event, item in etree.iterwalk(root, events=("start", "end", "start-ns", "end-ns")):
         depth += 1 if event.startswith("start") else -1
         if depth > NESTING_MAX or (isinstance(item, Element) and len(item.attrib) > NESTING_MAX):
-            raise InvalidXml("the XML is nested too deeply or has too many attributes")
+            raise InvalidXml(
+                f"the XML is nested too deeply or has too many attributes: more than {NESTING_MAX}"
+            )
 
 
 def _decode(data: bytes, content_type: str) -> str:

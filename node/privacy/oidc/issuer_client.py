@@ -7,6 +7,7 @@ from typing import Any
 import httpx2
 import msgspec
 
+from common.bounded_files import format_size
 from common.connection_faults import diagnose
 from node.errors import Unavailable
 from node.outbound.client_authentication import AuthMethod, authenticate_client
@@ -108,7 +109,10 @@ async def request_json(
             async for chunk in response.aiter_raw():
                 body += chunk
                 if len(body) > RESPONSE_BYTES_MAX:
-                    raise IssuerUnavailable(f"the response from {url} is too large")
+                    raise IssuerUnavailable(
+                        f"the response from {url} is too large: more than "
+                        f"{format_size(RESPONSE_BYTES_MAX)}"
+                    )
     except TimeoutError:  # in DNS, the network or the provider
         raise IssuerUnavailable(f"{url} did not respond: timed out") from None
     except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
