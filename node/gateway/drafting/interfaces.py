@@ -72,17 +72,22 @@ class Interface:
 
 
 class StepBudget:
-    """Bounds the work of reading a file."""
+    """Bounds the work of reading a file.
+
+    Attributes:
+        spent: The steps so far.
+    """
 
     def __init__(self) -> None:
-        self._remaining = STEPS_MAX
+        self.spent = 0
 
     def spend(self, steps: int = 1) -> None:
         """Count steps. Raises InvalidDescription after `STEPS_MAX`."""
-        self._remaining -= steps
-        if self._remaining < 0:
+        self.spent += steps
+        if self.spent > STEPS_MAX:
             raise InvalidDescription(
-                "the description is too large once its references are followed",
+                "the description is too large once its references are followed: more than "
+                f"{STEPS_MAX:,} values",
                 "Publish a file with fewer operations.",
             )
 

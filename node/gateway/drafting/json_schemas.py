@@ -37,7 +37,9 @@ def parse_document(data: bytes, unquoted: type[str] = str) -> Any:
         except ValueError:
             return _parse_yaml(data, unquoted)
     except RecursionError:
-        raise InvalidDescription("the description is nested too deeply") from None
+        raise InvalidDescription(
+            f"the description is nested too deeply: more than {NESTING_MAX} levels"
+        ) from None
     except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raise InvalidDescription(f"the file is not JSON, YAML or XML: {reason}") from None
@@ -47,29 +49,35 @@ def _parse_yaml(data: bytes, unquoted: type[str]) -> Any:
     """Build the document from parser events, with every scalar as a string.
 
     PyYAML's own loaders overflow the C stack on deep nesting, take exponential time on nested merge
-    keys, and read a property called `no` as False. Here an alias shares its anchor's value.
+    keys, and read a property called `no` as False. Here an alias shares its anchor's value, but
+    counts as a copy of it, because later steps make one.
     """
-    budget, anchors = StepBudget(), dict[str | None, Any]()
-    stack: list[tuple[str | None, list[Any]]] = [(None, [])]
+    budget, anchors = StepBudget(), dict[str | None, tuple[Any, int]]()  # values and their sizes
+    stack: list[tuple[str | None, int, list[Any]]] = [(None, 0, [])]
     for event in yaml.parse(data, getattr(yaml, "CBaseLoader", yaml.BaseLoader)):
         value: Any
         if isinstance(event, yaml.CollectionStartEvent):
             if len(stack) > NESTING_MAX:
                 raise RecursionError
-            stack.append((event.anchor, []))
+            stack.append((event.anchor, budget.spent, []))
+            budget.spend()
             continue
         if isinstance(event, yaml.CollectionEndEvent):
-            anchor, items = stack.pop()
+            anchor, spent_before, items = stack.pop()
             is_list = isinstance(event, yaml.SequenceEndEvent)
-            value = anchors[anchor] = items if is_list else _build_mapping(items, budget)
+            value = items if is_list else _build_mapping(items, budget)
+            anchors[anchor] = value, budget.spent - spent_before
         elif isinstance(event, yaml.ScalarEvent):
-            value = anchors[event.anchor] = event.value if event.style else unquoted(event.value)
+            value = event.value if event.style else unquoted(event.value)
+            anchors[event.anchor] = value, 1
+            budget.spend()
         elif isinstance(event, yaml.AliasEvent):
-            value = anchors.get(event.anchor)
+            value, size = anchors.get(event.anchor, (None, 1))
+            budget.spend(size)
         else:
             continue
-        stack[-1][1].append(value)
-    return next(iter(stack[0][1]), None)
+        stack[-1][2].append(value)
+    return next(iter(stack[0][2]), None)
 
 
 def _build_mapping(items: list[Any], budget: StepBudget) -> Node:

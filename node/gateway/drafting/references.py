@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
+from common.bounded_files import FileLimit
 from common.ca_bundle import describe_tls_failure
 from common.paths import is_regular_file
 from node.gateway.drafting.interfaces import InvalidDescription
@@ -25,6 +26,10 @@ DOWNLOAD_TIMEOUT_S = 120.0
 """Time after which the download of all files is abandoned."""
 
 REDIRECTS_MAX = 5
+
+DESCRIPTION_FILE = FileLimit(
+    "a service's description", DESCRIPTION_BYTES_MAX, "Publish a file with fewer operations."
+)
 
 
 class UnusableReference(Exception):
@@ -45,6 +50,7 @@ class FileReader(ABC):
         self.used: set[str] = set()
         self.warnings: list[str] = []
         self._files: dict[str, bytes | UnusableReference] = {}
+        self._missing: set[str] = set()
         self._remaining_bytes = DESCRIPTION_BYTES_MAX
 
     @abstractmethod
@@ -68,20 +74,25 @@ class FileReader(ABC):
                 self._remaining_bytes -= len(data)
             except UnusableReference as error:
                 self._files[location] = error
-        if self._remaining_bytes < 0 or len(self._files) > FILES_MAX:
-            raise InvalidDescription(
-                f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB, "
-                f"or has more than {FILES_MAX} files",
-                "Publish a description with fewer operations.",
-            )
+        self._check_limits()
         result = self._files[location]
         if isinstance(result, UnusableReference):
             raise UnusableReference(*result.args)
         return result
 
     def warn(self, reference: str, error: UnusableReference) -> None:
-        """Record that a reference was not followed."""
+        """Record that a reference was not followed. Raises InvalidDescription."""
         self.warnings.append(f"{reference} was not read: {error}")
+        self._missing.add(reference.partition("#")[0])
+        self._check_limits()
+
+    def _check_limits(self) -> None:
+        if self._remaining_bytes < 0 or max(len(self._files), len(self._missing)) > FILES_MAX:
+            raise InvalidDescription(
+                f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB, "
+                f"or has more than {FILES_MAX} files",
+                "Publish a description with fewer operations.",
+            )
 
 
 class FolderReader(FileReader):

@@ -19,12 +19,16 @@ from node.gateway.drafting.interfaces import (
     describe_missing_file,
 )
 from node.gateway.drafting.path_search import Member, Path, PathSearch
+from node.gateway.protocols.xml import InvalidXml, check_nesting
 
 WSDL = "{http://schemas.xmlsoap.org/wsdl/}"
 XSD = "{http://www.w3.org/2001/XMLSchema}"
 _SOAP = ("{http://schemas.xmlsoap.org/wsdl/soap/}", "{http://schemas.xmlsoap.org/wsdl/soap12/}")
 _DECLARATIONS = (f"{XSD}element", f"{XSD}attribute", f"{WSDL}part")
 _ARRAY_TYPE = f"{WSDL}arrayType"
+
+ELEMENTS_MAX = 300_000
+"""Maximum elements in one file. A generated schema of 8 MiB has about half as many."""
 
 _Content = tuple[Element, ...]
 """The parts of a message, or all the complex types that one element may have."""
@@ -51,15 +55,31 @@ def _list_bound_operations(root: Element) -> Iterator[tuple[Element, Element]]:
             yield from ((binding, bound) for bound in binding.iterfind(f"{WSDL}operation"))
 
 
-def create_parser() -> etree.XMLParser:
-    """Return a parser that reads no external entity or DTD."""
-    return etree.XMLParser(resolve_entities=False, no_network=True, remove_comments=True)
+def parse_xml(data: bytes) -> Element:
+    """Parse one file of a description, without reading an external entity or a DTD.
+
+    Raises:
+        XMLSyntaxError: It is not well-formed.
+        InvalidDescription: It has too many elements, attributes or namespaces.
+    """
+    parser = etree.XMLParser(resolve_entities=False, no_network=True, remove_comments=True)
+    root = etree.fromstring(data, parser)
+    if root.xpath(f"count(//*) > {ELEMENTS_MAX}"):
+        raise InvalidDescription(
+            f"a file of the description has more than {ELEMENTS_MAX:,} elements",
+            "Publish a file with fewer operations.",
+        )
+    try:
+        check_nesting(root)
+    except InvalidXml as error:
+        raise InvalidDescription(str(error)) from None
+    return root
 
 
 def parse_wsdl(data: bytes) -> Element:
     """Return the `definitions` element of a WSDL 1.1 file. Raises InvalidDescription."""
     try:
-        root = etree.fromstring(data, create_parser())
+        root = parse_xml(data)
     except etree.XMLSyntaxError as error:
         raise InvalidDescription(f"the file is not well-formed XML: {error}") from None
     if root.getroottree().docinfo.doctype:

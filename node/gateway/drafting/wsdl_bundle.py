@@ -13,7 +13,7 @@ from lxml.etree import _Element as Element
 
 from node.gateway.drafting.interfaces import StepBudget
 from node.gateway.drafting.references import FileReader, UnusableReference
-from node.gateway.drafting.wsdl import WSDL, XSD, create_parser, parse_wsdl, resolve_name
+from node.gateway.drafting.wsdl import WSDL, XSD, parse_wsdl, parse_xml, resolve_name
 
 _ORDER = ("documentation", "", "import", "types", "message", "portType", "binding", "service")
 """The order of a WSDL file's children. The empty name stands for extensions."""
@@ -77,7 +77,7 @@ class _WsdlBundler:
     def _parse(self, location: str) -> Element:
         if location not in self._documents:
             try:
-                document = etree.fromstring(self._files.read(location), create_parser())
+                document = parse_xml(self._files.read(location))
             except etree.XMLSyntaxError:
                 document = etree.Element("malformed")
             self._documents[location] = document
@@ -119,6 +119,8 @@ class _WsdlBundler:
         kinds = {"message": "message", "type": "portType", "binding": "binding"}
         for element in (each for top in definitions for each in top.iter(etree.Element)):
             for attribute, kind in kinds.items():
+                if attribute not in element.attrib:
+                    continue
                 old = resolve_name(element, element.get(attribute, ""))
                 new = names.get((kind, *old))
                 if new and (self._namespace, new) != old and element.tag != f"{WSDL}part":
@@ -159,7 +161,7 @@ class _WsdlBundler:
     def _copy(self, element: Element, parent: Element, default_namespace: str = "") -> None:
         """Append a copy. Moving an element would lose the prefixes that attribute values use."""
         nsmap = element.nsmap
-        self._budget.spend(1 + len(element.text or "") // 100)
+        self._budget.spend(1 + len(element.text or "") // 100 + len(nsmap) // 16)
         if not nsmap.get(None) and (default_namespace or parent.nsmap.get(None)):
             nsmap[None] = default_namespace
         copy = etree.SubElement(parent, element.tag, dict(element.attrib), nsmap)
