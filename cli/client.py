@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, tzinfo
 from functools import cached_property
 from pathlib import Path
@@ -15,9 +16,11 @@ from click.core import ParameterSource
 from cli import contexts
 from cli.context_option import remember_option
 from cli.output import CommandError, collapse_whitespace, error_console
+from common.bounded_files import format_size
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle, trust_ca
 from common.click_types import ExistingFile
 from common.connection_faults import ConnectionFault, diagnose
+from common.http_bodies import read_body
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
 from common.text_files import read_pem_file
 from common.time_zones import parse_time_zone
@@ -28,6 +31,9 @@ CHECK_TIMEOUT_S = 3_600.0
 
 TIMEOUT_S = 60.0
 DEFAULT_URL = "http://127.0.0.1:8400"
+
+RESPONSE_BYTES_MAX = 128 * 1024 * 1024
+"""Maximum size of a response that is not streamed: twice that of the largest proof."""
 
 
 ReasonOption = click.option(
@@ -186,7 +192,8 @@ class Client:
         if method != "GET":
             self.announce()
         try:
-            response = self._http.send(request)
+            with closing(self._http.send(request, stream=True)) as streamed:
+                response = _read_response(streamed)
         except httpx2.HTTPError as error:
             raise _network_error(self.url, error) from None
         _raise_for_status(response)
@@ -275,17 +282,31 @@ def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
     )
 
 
+def _read_response(response: httpx2.Response) -> httpx2.Response:
+    """Return a copy of a response with its whole body. Raises `CommandError` beyond the limit."""
+    if (body := read_body(response, RESPONSE_BYTES_MAX)) is None:
+        raise CommandError(
+            f"the response from {response.url.netloc.decode()} is larger than "
+            f"{format_size(RESPONSE_BYTES_MAX)}, the limit for a node's response",
+            "Is this a node?",
+        )
+    headers = response.headers.copy()
+    headers.pop("Content-Encoding", None)  # the body has been decompressed
+    return httpx2.Response(
+        response.status_code, headers=headers, content=body, request=response.request
+    )
+
+
 def _raise_for_status(response: httpx2.Response) -> None:
     """Raise `CommandError` for an error status or for HTML, which the API never returns."""
     if response.status_code >= 300 or "html" in response.headers.get("Content-Type", ""):
-        response.read()
-        raise _response_error(response)
+        raise _response_error(_read_response(response))
 
 
 def _parse_json(response: httpx2.Response) -> Any:
     try:
         return response.json()
-    except ValueError:
+    except ValueError, RecursionError:
         raise _response_error(response) from None
 
 
@@ -299,7 +320,7 @@ def _response_error(response: httpx2.Response) -> CommandError:
             names = frozenset(each["field"].removeprefix("body.") for each in errors)
             return UnknownInput(text, names)
         return CommandError(text, problem["remedy"], code=code)
-    except ValueError, KeyError, AttributeError:
+    except ValueError, KeyError, AttributeError, RecursionError:
         if response.status_code == 407:
             return CommandError("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
         if response.status_code in (502, 503, 504):

@@ -8,17 +8,22 @@ from typing import Any
 import click
 
 from cli.client import connect, node_options
+from cli.json_files import read_json_file
 from cli.output import CommandError, Output, console, output_options
 from cli.xroad import REASONS, Grants, ImportResult, Side, convert_records, iter_records
 from common.bounded_files import FileLimit
 from common.click_types import ExistingFile
 from common.file_limits import SETTINGS_FILE
+from common.json_structure import estimate_values
 from common.text_files import read_text_file
 
 MONITORING_FILE = FileLimit(
     "a file of X-Road monitoring data", 128 * 1024 * 1024, "Export shorter periods."
 )
 """A record takes about 1 kB, and a security server returns 10,000 at a time."""
+
+MONITORING_VALUES_MAX = 10_000_000
+"""A record has about 30 values. Parsed, each takes far more memory than in the file."""
 
 ROUTES = {"producer": "/v1/reports", "client": "/v1/reports/acknowledgements"}
 
@@ -86,23 +91,28 @@ def import_xroad(
 
 def _read_records(files: tuple[Path, ...]) -> Iterator[object]:
     for file in files:
+        data = read_text_file(file, MONITORING_FILE)
+        if estimate_values(data) > MONITORING_VALUES_MAX:
+            raise CommandError(
+                f"{file} has more than {MONITORING_VALUES_MAX:,} values", MONITORING_FILE.remedy
+            )
         try:
-            yield from iter_records(read_text_file(file, MONITORING_FILE).decode())
-        except ValueError as error:
+            yield from iter_records(data.decode())
+        except (ValueError, RecursionError) as error:
             raise CommandError(
                 f"{file} is not JSON: {error}", "See docs/reference/cli.md."
             ) from None
 
 
 def _read_grants(file: Path) -> Grants:
+    entries = read_json_file(file, SETTINGS_FILE, "See docs/reference/cli.md.")
     try:
-        entries = json.loads(read_text_file(file, SETTINGS_FILE).decode())
         return {
             (entry["client"], entry["service"]): {"grant_id": entry["grant_id"]}
             | {name: entry[name] for name in ("fields", "application") if name in entry}
             for entry in entries
         }
-    except ValueError, KeyError, TypeError:
+    except KeyError, TypeError:
         raise CommandError(
             f"{file} is not a list of client, service and grant_id", "See docs/reference/cli.md."
         ) from None

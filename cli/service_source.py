@@ -19,6 +19,8 @@ from cli.file_source import RELOAD_PATH, SourcePlan, command_errors, locate_file
 from cli.output import CommandError, console, error_console, print_table
 from cli.prompts import Prompter
 from cli.subject_fields import ask_service_kind
+from common.bounded_files import read_file
+from common.file_limits import SETTINGS_FILE
 from contracts.catalogue import Description
 from contracts.services import Operation
 from ledger.translations import to_translations
@@ -206,7 +208,7 @@ def load_reviews(
     with command_errors():
         if file is not None:
             reviews = {name: replace(each, publish=False) for name, each in reviews.items()}
-            given = review.parse_review(file.read_bytes())
+            given = review.parse_review(read_file(file, SETTINGS_FILE))
             review.check_names(proposal, given)
             reviews |= given
         return review.correct_in_bulk(proposal, reviews, bulk)

@@ -31,8 +31,7 @@ class FileTooLarge(OSError):
 
     def __init__(self, source: Path | IO[bytes], limit: FileLimit) -> None:
         reason = f"it is larger than {format_size(limit.bytes_max)}, the limit for {limit.kind}"
-        name = source if isinstance(source, Path) else getattr(source, "name", "the input")
-        super().__init__(errno.EFBIG, reason, str(name))
+        super().__init__(errno.EFBIG, reason, get_file_name(source))
         self.remedy = limit.remedy
 
     def __str__(self) -> str:
@@ -63,6 +62,11 @@ def read_up_to(source: Path | IO[bytes], bytes_max: int) -> bytes | None:
             pieces.append(piece)
             room -= len(piece)
     return b"".join(pieces) if room else None
+
+
+def get_file_name(source: Path | IO[bytes]) -> str:
+    """Return the name of a file in messages."""
+    return str(source if isinstance(source, Path) else getattr(source, "name", "the input"))
 
 
 def format_size(size_bytes: int) -> str:

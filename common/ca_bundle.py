@@ -6,8 +6,9 @@ from pathlib import Path
 
 import httpx2
 
+from common.bounded_files import FileTooLarge
 from common.connection_faults import CERTIFICATE_DEFECTS, ConnectionFault, diagnose
-from common.text_files import is_utf16_file, read_pem_file
+from common.text_files import is_plain_pem_file, read_pem_file
 from common.tls import create_client_context
 
 UNTRUSTED_REMEDY = "Specify your CA certificate as a PEM file, with --ca FILE or SSL_CERT_FILE."
@@ -55,11 +56,13 @@ def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
     try:
         certificates = _certificates_by_url.get(url) or ""
         ca_file = os.environ.get("SSL_CERT_FILE") or None
-        if ca_file and is_utf16_file(Path(ca_file)):
+        if ca_file and not is_plain_pem_file(Path(ca_file)):
             certificates, ca_file = read_pem_file(Path(ca_file)) + certificates, None
         if certificates or ca_file:
             return create_client_context(ca_file=ca_file, ca_certificates=certificates or None)
         return httpx2.create_ssl_context()  # also finds the authorities of macOS and Windows
+    except FileTooLarge as error:
+        raise InvalidCaBundle(str(error)) from None
     except OSError as error:
         bundle_path = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
         raise InvalidCaBundle(f"{bundle_path} contains no CA certificate: {error}") from None

@@ -53,12 +53,15 @@ def read_pem_file(path: Path) -> str:
     return read_text_file(path, PEM_FILE).decode("ascii", "ignore")
 
 
-def is_utf16_file(path: Path) -> bool:
-    """Return whether a regular file is UTF-16, which OpenSSL cannot read. Raises OSError."""
-    if not is_regular_file(path):
+def is_plain_pem_file(path: Path) -> bool:
+    """Return whether OpenSSL may read a file itself. Raises OSError.
+
+    It cannot read UTF-16, and it would read a file or a device of any size to its end.
+    """
+    if not is_regular_file(path) or path.stat().st_size > PEM_FILE.bytes_max:
         return False
     with path.open("rb") as file:
-        return select_codec(file.read(MARK_BYTES_MAX)) == "utf-16"
+        return select_codec(file.read(MARK_BYTES_MAX)) != "utf-16"
 
 
 async def transcode_stream(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:

@@ -20,6 +20,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta
 
+from common.bounded_files import read_file
+from common.file_limits import SETTINGS_FILE
 from common.paths import is_directory
 from common.time_zones import get_system_time_zone
 from ledger.errors import Malformed
@@ -386,7 +388,7 @@ def load_config(path: Path) -> Config:
         ConfigInvalid: The file is unreadable or invalid. The message names the file and the key.
     """
     try:
-        content = tomllib.loads(decode_text(path.read_bytes()))
+        content = tomllib.loads(decode_text(read_file(path, SETTINGS_FILE)))
     except FileNotFoundError as error:
         raise ConfigInvalid(
             f"cannot read {path}: {error.strerror}",
@@ -399,7 +401,7 @@ def load_config(path: Path) -> Config:
     except OSError as error:
         remedy = unavailable(error).remedy
         raise ConfigInvalid(f"cannot read {path}: {error.strerror}", remedy=remedy) from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise ConfigInvalid(f"{path} is not valid TOML: {error}") from None
     known = [*SECTIONS, *TABLES]
     for name in content:

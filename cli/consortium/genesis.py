@@ -28,7 +28,9 @@ from cli.output import (
 )
 from cli.proof_files import check_path_is_free, write_new_file
 from cli.trust_anchor import confirm_source
+from common.bounded_files import read_file
 from common.click_types import ExistingFile, translation_option
+from common.file_limits import GENESIS_FILE
 from common.founding import (
     assemble_genesis,
     check_before_signing,
@@ -99,7 +101,7 @@ def assemble(
         )
     departments: list[EnrolledDepartment] = []
     for path in enrolments:
-        file = _parse_file(parse_enrolment_file, path.read_bytes(), str(path))
+        file = _parse_file(parse_enrolment_file, read_file(path, GENESIS_FILE), str(path))
         try:
             file.check()
         except LedgerError as error:
@@ -181,7 +183,7 @@ def sign(
     concordat consortium sign genesis.json --keys /var/lib/concordat/keys \\
         --department housing
     """
-    file = _parse_file(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
+    file = _parse_file(parse_genesis_file, read_file(genesis_path, GENESIS_FILE), str(genesis_path))
     names = [entry.department for entry in file.genesis.departments]
     if department not in names:
         suggestions = get_close_matches(department, names, n=1)
@@ -250,7 +252,7 @@ def _check_own_entry(file: GenesisFile, enrolment_path: Path) -> None:
             "Pass the department's own key directory, and keep its enrolment file next to it.",
         )
     try:
-        own = parse_enrolment_file(enrolment_path.read_bytes()).enrolment.department
+        own = parse_enrolment_file(read_file(enrolment_path, GENESIS_FILE)).enrolment.department
         check_before_signing(file, own, now_ms=time.time_ns() // 1_000_000)
     except LedgerError as error:
         raise CommandError(str(error), error.remedy, exit_code=ExitCode.FINDING) from None
@@ -270,7 +272,9 @@ def _check_own_entry(file: GenesisFile, enrolment_path: Path) -> None:
 @format_option
 def merge(parts: tuple[Path, ...], output_path: Path, output: Output) -> None:
     """Merge the founders' signed copies of a genesis into one file."""
-    files = [_parse_file(parse_genesis_file, path.read_bytes(), str(path)) for path in parts]
+    files = [
+        _parse_file(parse_genesis_file, read_file(path, GENESIS_FILE), str(path)) for path in parts
+    ]
     merged = _write_signed(output_path, files)
     message = f"{output_path}: missing: {_describe_missing_signatures(merged)}"
     output.result(_summarize_file(output_path, merged), lambda: console.print(message))
@@ -314,7 +318,7 @@ def _store_successor(path: Path, file: GenesisFile) -> GenesisFile:
         CommandError: The department has already signed a different successor.
     """
     if path_exists(path):
-        stored = _parse_file(parse_genesis_file, path.read_bytes(), str(path))
+        stored = _parse_file(parse_genesis_file, read_file(path, GENESIS_FILE), str(path))
         try:
             file = file.merged_with_stored(stored, str(path))
         except LedgerError as error:
@@ -332,7 +336,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
     """
     if path_exists(output_path):
         files = [
-            _parse_file(parse_genesis_file, output_path.read_bytes(), str(output_path)),
+            _parse_file(parse_genesis_file, read_file(output_path, GENESIS_FILE), str(output_path)),
             *files,
         ]
     first = files[0]
@@ -357,7 +361,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
 @output_options
 def show(genesis_path: Path, output: Output) -> None:
     """Show a genesis file's fingerprint, members and signers."""
-    file = _parse_file(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
+    file = _parse_file(parse_genesis_file, read_file(genesis_path, GENESIS_FILE), str(genesis_path))
     try:
         file.check_signatures()
     except LedgerError as error:
@@ -398,7 +402,9 @@ def show(genesis_path: Path, output: Output) -> None:
 @output_options
 def enrolment(enrolment_path: Path, output: Output) -> None:
     """Show an enrolment and check its signatures."""
-    file = _parse_file(parse_enrolment_file, enrolment_path.read_bytes(), str(enrolment_path))
+    file = _parse_file(
+        parse_enrolment_file, read_file(enrolment_path, GENESIS_FILE), str(enrolment_path)
+    )
     try:
         file.check()
     except LedgerError as error:

@@ -1,6 +1,5 @@
 """`concordat consortium` commands for governance: proposals, votes, status and record keys."""
 
-import json
 import re
 from contextlib import suppress
 from datetime import tzinfo
@@ -10,6 +9,7 @@ from typing import Any
 import click
 
 from cli.client import Client, connect, node_options, parse_dataset_name
+from cli.json_files import read_json_file
 from cli.output import (
     CommandError,
     Output,
@@ -25,7 +25,7 @@ from cli.terms import summarize_rows
 from cli.write_options import Writer, governance_command, write_command
 from common.click_help import SectionedGroup
 from common.click_types import ExistingFile, translation_option
-from common.file_limits import GENESIS_FILE
+from common.file_limits import DOCUMENT_FILE, GENESIS_FILE
 from common.founding import describe_fault_tolerance
 from common.i18n import Language
 from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
@@ -36,7 +36,6 @@ from common.number_declaration import (
     translations_option,
 )
 from common.terms.proposals import describe_retained_evidence, list_action_rows
-from common.text_files import read_text_file
 from contracts.issuers import ACR_PATTERN, ACR_VALUES_MAX, Issuer, issuer_from_json
 from contracts.membership import (
     Action,
@@ -498,12 +497,7 @@ def publish_document(writer: Writer, kind: str, file: Any) -> None:
     FILE contains it in JSON. The command prints the digest for `propose adopt-document`. The
     document takes effect after the vote.
     """
-    try:
-        content = json.load(file)
-    except ValueError as error:
-        raise CommandError(
-            f"{file.name} is not JSON: {error}", "See docs/reference/http-api.md."
-        ) from None
+    content = read_json_file(file, DOCUMENT_FILE, "See docs/reference/http-api.md.")
     if (result := writer.post(f"/v1/documents/{kind}", content)) is not None:
         record = writer.client.get(f"/v1/records/{result['record_id']}")
         click.echo(f"digest: {record['attached']['digest']}")
@@ -743,12 +737,7 @@ def _summarize_action(action: dict[str, Any]) -> str:
 
 
 def _read_json(path: Path) -> Any:
-    try:
-        return json.loads(read_text_file(path, GENESIS_FILE))
-    except (ValueError, RecursionError) as error:
-        raise CommandError(
-            f"{path}: {error}", "Pass the file that `concordat-node` created."
-        ) from None
+    return read_json_file(path, GENESIS_FILE, "Pass the file that `concordat-node` created.")
 
 
 def _resolve_node_id(client: Client, text: str) -> str:

@@ -21,6 +21,8 @@ from audit.verify.segments import parse_verified_leaves
 from audit.verify.successor_ledger import OrphanedRecord, find_orphaned_records
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
+from common.bounded_files import read_file
+from common.file_limits import GENESIS_FILE
 from common.files import fsync_directory
 from common.founding import check_nodes, find_controlling_department
 from common.paths import path_exists
@@ -164,7 +166,7 @@ def merge_genesis_files(paths: Sequence[Path]) -> GenesisFile:
         ConfigInvalid: The genesis has no predecessor.
         LedgerError: The files are malformed or differ.
     """
-    first, *others = [parse_genesis_file(path.read_bytes()) for path in paths]
+    first, *others = [parse_genesis_file(read_file(path, GENESIS_FILE)) for path in paths]
     if first.predecessor is None:
         raise ConfigInvalid(
             f"{paths[0]} is not the genesis of a successor ledger",
@@ -220,7 +222,7 @@ def save_signed(path: Path, file: GenesisFile) -> GenesisFile:
         ConflictingGenesis: The department has already signed a different genesis.
     """
     if path_exists(path):
-        file = file.merged_with_stored(parse_genesis_file(path.read_bytes()), str(path))
+        file = file.merged_with_stored(parse_genesis_file(read_file(path, GENESIS_FILE)), str(path))
     write_atomically(path, file.to_json())
     return file
 
@@ -342,7 +344,7 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
         proposal = admission_proposal(config, view, None)
     path = enrolment_path(config.base, config.node.department)
     if path_exists(path):
-        existing = parse_enrolment_file(path.read_bytes())
+        existing = parse_enrolment_file(read_file(path, GENESIS_FILE))
         if existing.enrolment.ledger_id == genesis.ledger_id:
             return proposal, existing
     enrolled, address = find_department_and_address(config, genesis.genesis, identity.node_id)

@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from common.bounded_files import read_file
+from common.file_limits import GENESIS_FILE, PEM_FILE
 from common.paths import path_exists
 from ledger.codec import encode, text_error
 from ledger.errors import InvalidText
@@ -174,7 +176,10 @@ def _recover_founder_keys(directory: Path) -> bool:
 
     An incomplete set that was never enrolled is deleted.
     """
-    files = [parse_enrolment_file(path.read_bytes()) for path in directory.glob("*.enrolment.json")]
+    files = [
+        parse_enrolment_file(read_file(path, GENESIS_FILE))
+        for path in directory.glob("*.enrolment.json")
+    ]
     if any(file.enrolment.ledger_id != NO_LEDGER for file in files):
         return False
     if any(directory.glob("*genesis.json")) or path_exists(directory / "keys/watermark"):
@@ -193,7 +198,8 @@ def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
         ConfigInvalid: The node is not a founder's, or differs from these options of `init_node`.
     """
     config = load_config(directory / "node.toml")
-    file = parse_enrolment_file(enrolment_path(directory, config.node.department).read_bytes())
+    path = enrolment_path(directory, config.node.department)
+    file = parse_enrolment_file(read_file(path, GENESIS_FILE))
     if file.enrolment.ledger_id != NO_LEDGER:
         raise ConfigInvalid(f"{directory} has joined another ledger", remedy=_EXISTS_REMEDY)
     own = file.enrolment.department
@@ -204,7 +210,7 @@ def load_founder_enrolment(directory: Path, **options: Any) -> EnrolmentFile:
         "--rpc-address": (options["rpc_address"], own.nodes[0].rpc_address),
         "--rpc-listen": (options["rpc_listen"], config.rpc.listen),
         "--http-listen": (options["http_listen"], config.http.listen),
-        "--tls": (options["tls"], tuple(path.read_bytes() for path in tls_files(config))),
+        "--tls": (options["tls"], tuple(read_file(path, PEM_FILE) for path in tls_files(config))),
         "--pkcs11": (options["token"], find_pkcs11_token(config.path(config.node.keys))),
     }
     for option, (given, existing) in comparisons.items():

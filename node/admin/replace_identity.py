@@ -14,6 +14,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.bounded_files import read_file
+from common.file_limits import GENESIS_FILE, SECRET_FILE, SETTINGS_FILE
 from common.files import fsync_directory
 from common.paths import is_directory, path_exists
 from contracts.consortium import genesis_state, get_member, get_target_voters
@@ -132,7 +134,7 @@ def replace_identity(
     if address is None:
         raise ConfigInvalid("this node's address is unknown", remedy="Pass --rpc-address.")
     check_host_port("--rpc-address", address)
-    old_toml = config.file.read_bytes()
+    old_toml = read_file(config.file, SETTINGS_FILE)
     new_toml = update_rpc_address(config, old_toml, old_address=old_address, address=address)
     proposal = _proposal_from_store(config, genesis, node_id)
     vault = config.path(config.node.spool) / "vault"
@@ -249,7 +251,7 @@ def _generate_identity(keys: Path, vault: Path, token: Pkcs11Uri | None) -> Iden
         if is_directory(vault) or path_exists(keys / MARKER_FILE):
             write_atomically(new_keys / MARKER_FILE, b"", mode=0o600)
     with suppress(FileNotFoundError):
-        backup_key = (keys / BACKUP_KEY_FILE).read_bytes()
+        backup_key = read_file(keys / BACKUP_KEY_FILE, SECRET_FILE)
         write_atomically(new_keys / BACKUP_KEY_FILE, backup_key, mode=0o600)
     TrustedTimeFile(new_keys).write(system_time_ms())
     return load_identity(new_keys)
@@ -283,7 +285,7 @@ def find_department_and_address(
     name = config.node.department
     path = enrolment_path(config.base, name)
     if path_exists(path):
-        enrolled = parse_enrolment_file(path.read_bytes()).enrolment.department
+        enrolled = parse_enrolment_file(read_file(path, GENESIS_FILE)).enrolment.department
         if enrolled.department == name:
             return enrolled, next((node.rpc_address for node in enrolled.nodes), None)
     for entry in genesis.departments:

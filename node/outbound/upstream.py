@@ -22,7 +22,9 @@ from urllib.parse import quote_plus, unquote_plus, urlencode
 import httpx2
 from authlib.oauth2.rfc6749 import OAuth2Token
 
+from common.bounded_files import format_size
 from common.connection_faults import ConnectionFault, diagnose
+from common.http_bodies import read_body
 from node.config import OutgoingSection
 from node.errors import RETRY_AFTER_S_MAX, ConfigInvalid
 from node.outbound.client_assertions import ASSERTION_TYPE, SigningAlgorithm, sign_assertion
@@ -385,7 +387,7 @@ class _AccessTokenCache:
                 cause="rate-limited",
                 retry_after_s=get_retry_after_s(response),
             )
-        reason = ""
+        reason = f" within {format_size(TOKEN_RESPONSE_BYTES_MAX)}" if body is None else ""
         with suppress(ValueError, TypeError, OverflowError, RecursionError):
             token = OAuth2Token(dict(json.loads(body or b"")))
             if response.status_code == 200 and token.get("access_token"):
@@ -413,16 +415,6 @@ def parse_url(setting: str, value: str) -> httpx2.URL:
             f"{setting} = {value!r} does not begin with https:// or http:// and a host"
         )
     return url
-
-
-def read_body(response: httpx2.Response, bytes_max: int) -> bytes | None:
-    """Read and decompress a response's body. Returns None as soon as it exceeds `bytes_max`."""
-    body = bytearray()
-    for chunk in response.iter_bytes():
-        body += chunk
-        if len(body) > bytes_max:
-            return None
-    return bytes(body)
 
 
 def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[], str] | None:

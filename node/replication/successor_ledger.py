@@ -11,6 +11,8 @@ from functools import partial
 
 import structlog
 
+from common.bounded_files import read_file
+from common.file_limits import GENESIS_FILE
 from contracts.successor_ledger import latest_approved_successor
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
@@ -82,7 +84,7 @@ async def _poll(node: Node) -> float | None:
 def _is_successor_saved(node: Node) -> bool:
     """Return True if the genesis file of a successor to this ledger has been saved."""
     try:
-        genesis = parse_genesis_file(node.config.path(SUCCESSOR_FILE).read_bytes())
+        genesis = parse_genesis_file(read_file(node.config.path(SUCCESSOR_FILE), GENESIS_FILE))
     except OSError, LedgerError:
         return False
     return node.ledger_id in genesis.ledger_ids[:-1]

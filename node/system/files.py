@@ -19,7 +19,7 @@ from common.file_limits import PEM_FILE, SECRET_FILE
 from common.files import find_temporary_files, fsync_directory, open_replacement
 from common.paths import is_directory, path_exists
 from common.permissions import is_private
-from common.text_files import is_utf16_file, read_text_file
+from common.text_files import is_plain_pem_file, read_text_file
 from ledger.text_files import decode_text
 from node.errors import ConfigInvalid, NodeError, Unavailable
 
@@ -166,9 +166,9 @@ def as_utf8_file(path: Path) -> AbstractContextManager[Path]:
 
     OpenSSL skips the byte order mark of UTF-8 by itself.
     """
-    return (
-        temporary_file(read_text_file(path, PEM_FILE)) if is_utf16_file(path) else nullcontext(path)
-    )
+    if is_plain_pem_file(path):
+        return nullcontext(path)
+    return temporary_file(read_text_file(path, PEM_FILE))
 
 
 def write_atomically(path: Path, content: bytes, *, mode: int = 0o644) -> None:

@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Callable
 from contextlib import closing
+from io import BufferedReader
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -11,11 +12,13 @@ import click
 
 from audit.proofs.invitation import Invitation, parse_invitation
 from common.bidi import escape_for_terminal
+from common.bounded_files import read_file
 from common.click_options import add_options
 from common.click_types import ExistingFile, translation_option
+from common.file_limits import GENESIS_FILE, PEM_FILE
 from contracts.consortium import genesis_state
 from ledger.errors import WrongFileKind
-from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_enrolment_file
+from ledger.genesis import GenesisFile, parse_enrolment_file
 from ledger.translations import Translations
 from node.admin.age import MAGIC
 from node.admin.backup_key import BackupKey
@@ -71,7 +74,7 @@ def _read_tls_files(
         create_tls_context(*paths)
     except ConfigInvalid as error:
         raise click.BadParameter(f"{error}. {error.remedy}") from None
-    return paths[0].read_bytes(), paths[1].read_bytes()
+    return read_file(paths[0], PEM_FILE), read_file(paths[1], PEM_FILE)
 
 
 def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -102,7 +105,7 @@ def new_node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def _read_invitation(path: Path) -> tuple[GenesisFile, Invitation | None]:
     """Read an invitation, or a genesis file by itself."""
     try:
-        invitation = parse_invitation(path.read_bytes())
+        invitation = parse_invitation(read_file(path, GENESIS_FILE))
     except WrongFileKind:
         return load_genesis(path), None
     return invitation.genesis, invitation
@@ -342,11 +345,12 @@ def host(file: Path, directory: Path, from_backup: bool, config_path: Path) -> N
     click.echo(f"             [hosted_departments]\n             {name} = {json.dumps(path)}")
 
 
-def _host_from_enrolment(stream: BinaryIO, directory: Path, config: Config) -> tuple[str, Path]:
-    content = stream.read(GENESIS_FILE_BYTES_MAX + 1)
-    if content.startswith(MAGIC):
+def _host_from_enrolment(
+    stream: BufferedReader, directory: Path, config: Config
+) -> tuple[str, Path]:
+    if stream.peek(len(MAGIC)).startswith(MAGIC):
         raise click.UsageError("FILE is a backup, so add --from-backup")
-    hosted = parse_enrolment_file(content)
+    hosted = parse_enrolment_file(read_file(stream, GENESIS_FILE))
     key_file = init_hosted_department(directory, hosted, host=config)
     report(
         f"fingerprint: {hosted.fingerprint}  (compare it by telephone)",

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 import click
 
 from common.bidi import escape_for_terminal
+from common.bounded_files import FileTooLarge
+from common.file_limits import SECRET_FILE
 from ledger.genesis import EnrolmentFile
 from node.admin.output import report
 from node.admin.recovery_key import RecoveryKey
@@ -22,7 +24,10 @@ def read_recovery_key() -> RecoveryKey:
     if sys.stdin.isatty():
         return RecoveryKey.parse(click.prompt("recovery key", hide_input=True, err=True))
     # An earlier prompt may have read ahead, so this must use the same text stream.
-    return RecoveryKey.parse(sys.stdin.read().removeprefix("\ufeff"))
+    text = sys.stdin.read(SECRET_FILE.bytes_max + 1)
+    if len(text) > SECRET_FILE.bytes_max:
+        raise FileTooLarge(sys.stdin.buffer, SECRET_FILE)
+    return RecoveryKey.parse(text.removeprefix("\ufeff"))
 
 
 def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:

@@ -13,7 +13,9 @@ from pathlib import Path
 
 from anyio.from_thread import BlockingPortal
 
+from common.bounded_files import read_file
 from common.connection_faults import diagnose
+from common.file_limits import GENESIS_FILE
 from common.founding import UnsafeGenesis, check_before_signing
 from common.paths import path_exists
 from ledger.errors import LedgerError
@@ -51,7 +53,7 @@ class CeremonyFailed(NodeError):
 def load_proposal(config: Config) -> GenesisFile | None:
     """Return the genesis of an earlier run, with this founder's signature if it has signed."""
     path = _get_proposal_path(config)
-    return parse_genesis_file(path.read_bytes()) if path_exists(path) else None
+    return parse_genesis_file(read_file(path, GENESIS_FILE)) if path_exists(path) else None
 
 
 def _get_proposal_path(config: Config) -> Path:

@@ -36,6 +36,9 @@ for 60 to 600 seconds. Idle connections lock nobody out, because the connection 
 SHUTDOWN_TIMEOUT_S = 5
 """Time that requests in progress get to finish when the node stops."""
 
+HEADERS_BYTES_MAX = 16 * 1024
+"""Bytes of a request's line and headers after which the node no longer waits for their end."""
+
 WORKER_THREADS = 2
 """Threads for blocking routes. More would only compete with the event loop for the GIL."""
 
@@ -66,6 +69,7 @@ class HttpServer:
             self._serve_request,
             interface="asgi3",
             http="h11",
+            h11_max_incomplete_event_size=HEADERS_BYTES_MAX,
             ws="none",
             lifespan="off",
             log_config=None,

@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
+from common.bounded_files import read_file
 from contracts import consortium
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.dataset_lifecycle import is_offered
@@ -21,6 +22,7 @@ from ledger.types import NodeId
 from node.admin.server.audit_log import LostChanges
 from node.errors import LocalizedText
 from node.gateway.drafting.published_files import FileWithheld, select_published
+from node.gateway.drafting.references import DESCRIPTION_FILE
 from node.gateway.sources.service import ServiceSource
 from node.replication.credentials.identity import OFFLINE_KEY_HOLDER
 from node.replication.runtime.lifecycle import Lifecycle
@@ -211,7 +213,7 @@ def _check_description(
     name = f"{department.name}/{dataset.offer.name}"
     try:
         patterns = get_patterns(department.node.view())
-        if select_published(path.read_bytes(), dataset, patterns) is not None:
+        if select_published(read_file(path, DESCRIPTION_FILE), dataset, patterns) is not None:
             return
         text = LocalizedText(
             "%(file)s is not the published description of %(name)s", file=path, name=name

@@ -24,7 +24,10 @@ from typing import NamedTuple
 import httpx2
 import msgspec
 
+from common.bounded_files import format_size
+from common.http_bodies import read_body
 from common.identifiers import NumberFormat
+from common.json_structure import estimate_values
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, normalize_text
 from node.gateway.sources.base import (
@@ -60,7 +63,6 @@ from node.outbound.upstream import (
     UpstreamClient,
     UpstreamSettings,
     get_retry_after_s,
-    read_body,
 )
 
 VALUE_BYTES_MIN = 32
@@ -390,8 +392,12 @@ class HttpReader:
             if not means_no_rows:
                 self._check_status(response)
             body = read_body(response, read.page_bytes_max)
-        if body is None or VALUE_BYTES_MIN * sum(map(body.count, b"[{,")) > read.page_bytes_max:
-            raise SourceDataError(f"{self.name}: the response is too large; request smaller pages")
+        if body is None or VALUE_BYTES_MIN * estimate_values(body) > read.page_bytes_max:
+            raise SourceDataError(
+                f"{self.name}: the response is too large: more than "
+                f"{format_size(read.page_bytes_max)} or "
+                f"{read.page_bytes_max // VALUE_BYTES_MIN:,} values; request smaller pages"
+            )
         next_link = find_next_link(response.headers.get("Link", ""), request.url)
         empty = Page(status, response.headers, next_link, None, [])
         try:

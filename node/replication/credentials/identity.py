@@ -38,7 +38,8 @@ from typing import NamedTuple
 
 import structlog
 
-from common.file_limits import SECRET_FILE, SETTINGS_FILE
+from common.bounded_files import read_file
+from common.file_limits import GENESIS_FILE, SECRET_FILE, SETTINGS_FILE
 from common.files import fsync_directory
 from common.paths import path_exists
 from common.text_files import read_text_file
@@ -496,7 +497,7 @@ def read_disabled_marker(directory: Path) -> DisabledMarker | None:
 def load_genesis(path: Path) -> GenesisFile:
     """Load and validate a genesis file. Raises `ConfigInvalid` or `LedgerError`."""
     try:
-        content = path.read_bytes()
+        content = read_file(path, GENESIS_FILE)
     except FileNotFoundError:
         raise ConfigInvalid(
             f"{path} does not exist",
@@ -531,5 +532,5 @@ def is_hosted(config: Config) -> bool:
     """
     path = enrolment_path(config.base, config.node.department)
     with suppress(OSError, LedgerError):
-        return not parse_enrolment_file(path.read_bytes()).enrolment.department.nodes
+        return not parse_enrolment_file(read_file(path, GENESIS_FILE)).enrolment.department.nodes
     return False

@@ -2,13 +2,11 @@
 
 import json
 
+from common.json_structure import JSON_DEPTH_MAX, TOO_DEEP, is_too_deep
 from node.web.handlers.problems import Problem
 
 JSON_VALUES_MAX = 100_000
 """Values in one body, estimated from its commas and brackets. Parsing blocks the event loop."""
-
-JSON_DEPTH_MAX = 32
-"""Nesting depth of a body. Later steps process it recursively."""
 
 
 def check_json(body: bytes) -> None:
@@ -26,28 +24,16 @@ def check_json(body: bytes) -> None:
         raise Problem("body-too-large", f"the JSON body exceeds {JSON_VALUES_MAX} values")
     try:
         value = _DECODER.decode(body.decode(json.detect_encoding(body), "surrogatepass"))
-        if brackets > JSON_DEPTH_MAX and _is_too_deep(value):
+        if brackets > JSON_DEPTH_MAX and is_too_deep(value):
             raise RecursionError
     except json.JSONDecodeError:
         return
     except UnicodeDecodeError:
         raise Problem("invalid-request", "the body is not UTF-8") from None
     except RecursionError:
-        raise Problem("invalid-request", "the body is nested too deeply") from None
+        raise Problem("invalid-request", f"the body is {TOO_DEEP}") from None
     except ValueError:
         raise Problem("invalid-request", "a number in the body has too many digits") from None
-
-
-def _is_too_deep(value: object) -> bool:
-    level = [value]
-    for _ in range(JSON_DEPTH_MAX + 1):
-        containers = (
-            item.values() if isinstance(item, dict) else item
-            for item in level
-            if isinstance(item, dict | list)
-        )
-        level = [child for container in containers for child in container]
-    return bool(level)
 
 
 def _unique_members(pairs: list[tuple[str, object]]) -> dict[str, object]:
