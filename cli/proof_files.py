@@ -8,7 +8,9 @@ import click
 from cli import contexts
 from cli.files import choose_mode
 from cli.output import CommandError, Output, console
+from common.bounded_files import read_file
 from common.click_types import ExistingFile
+from common.file_limits import GENESIS_FILE
 from common.paths import path_exists
 from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -82,7 +84,7 @@ def require_genesis(path: Path | None) -> GenesisFile:
 def read_genesis(path: Path) -> GenesisFile:
     """Read a genesis file, raising `CommandError` if it is invalid."""
     try:
-        return parse_genesis_file(path.read_bytes())
+        return parse_genesis_file(read_file(path, GENESIS_FILE))
     except NewerVersion:
         raise
     except LedgerError as error:

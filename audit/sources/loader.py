@@ -20,6 +20,8 @@ from audit.sources.live_source import LiveSource
 from audit.sources.mirror_source import STATUS_FILE, open_mirror_source
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
+from common.bounded_files import read_file
+from common.file_limits import SETTINGS_FILE
 from common.paths import is_directory, is_regular_file
 from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
@@ -114,7 +116,7 @@ def _find_data_directory(node_directory: Path) -> Path:
     """Return the directory in the setting `node.data`. Raises SourceUnreadable."""
     config, remedy = node_directory / "node.toml", "Specify the data directory itself."
     try:
-        settings = tomllib.loads(decode_text(config.read_bytes()))
+        settings = tomllib.loads(decode_text(read_file(config, SETTINGS_FILE)))
         data = Path(node_directory, settings.get("node", {}).get("data", "data"))
         is_inside = data.resolve().is_relative_to(node_directory.resolve())
     except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:
