@@ -11,8 +11,10 @@ from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli import contexts
 from cli.client import TIMEOUT_S, connect, load_credentials
 from cli.output import CommandError, ExitCode
+from common.bounded_files import read_file
 from common.ca_bundle import load_ca_bundle
 from common.client import concordat_client
+from common.file_limits import GENESIS_FILE
 from common.proxy import PROXY_REMEDY, describe_proxy_failure, select_proxy
 from common.tokens import read_token
 from ledger.errors import NewerVersion
@@ -38,7 +40,7 @@ def connect_python_client(
     context = contexts.find_for_url(url)
     try:
         # Given as bytes, the genesis makes the client store no checkpoint file beside it.
-        trust = None if genesis is None else genesis.read_bytes()
+        trust = None if genesis is None else read_file(genesis, GENESIS_FILE)
         if trust is None and context is not None and context.genesis is not None:
             trust = context.genesis.encode()
         http_factory = partial(
