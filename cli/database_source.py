@@ -21,8 +21,9 @@ from cli.file_source import (
 )
 from cli.output import CommandError, error_console
 from cli.prompts import Prompter
+from common.file_limits import SECRET_FILE
 from common.paths import path_exists
-from ledger.text_files import normalize_text
+from common.text_files import read_text_file
 from node.config import Config
 from node.errors import NodeError
 from node.gateway.drafting.config_editor import check_name_is_free
@@ -113,7 +114,7 @@ def _read_stored_passwords(url: str, config: Config) -> dict[str, bytes]:
 
 def _read_password(file: BinaryIO | None, prompter: Prompter) -> bytes:
     if file is not None:
-        return normalize_text(file.read()).strip()
+        return read_text_file(file, SECRET_FILE).strip()
     if prompter.takes_defaults:
         return b""
     question = "Password of the database (Enter for none)"

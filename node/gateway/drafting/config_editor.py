@@ -10,6 +10,8 @@ from typing import Any
 
 import tomlkit
 
+from common.bounded_files import read_file
+from common.file_limits import SETTINGS_FILE
 from ledger.text_files import decode_text
 from node.errors import ConfigInvalid
 from node.system.files import unavailable, write_atomically
@@ -96,7 +98,10 @@ def _edit(path: Path, change: Callable[[str], str]) -> bool:
         directory = os.open(path.parent, os.O_RDONLY)
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)  # the file's own lock would not survive a rename
-            old, mode = decode_text(path.read_bytes()), stat.S_IMODE(path.stat().st_mode)
+            old, mode = (
+                decode_text(read_file(path, SETTINGS_FILE)),
+                stat.S_IMODE(path.stat().st_mode),
+            )
             new = change(old)
             tomllib.loads(new)
             if new != old:
