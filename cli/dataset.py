@@ -29,6 +29,7 @@ from cli.dataset_add_service import dataset_add_service
 from cli.dataset_declare import dataset_declare
 from cli.dataset_layout import dataset_record_layout
 from cli.file_options import check_no_password, config_option, file_options, get_field
+from cli.json_files import read_json_file
 from cli.output import (
     CommandError,
     ExitCode,
@@ -43,6 +44,7 @@ from cli.output import (
 from cli.prompts import Prompter, confirm_on_terminal
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from common.file_limits import DOCUMENT_FILE
 from common.paths import is_regular_file, path_exists
 from contracts.calendars import DAY_MS
 from contracts.catalogue import SourceField
@@ -541,9 +543,4 @@ def dataset_withdraw(writer: Writer, name: str, reason: str) -> None:
 
 
 def _load_json(file: Any) -> Any:
-    try:
-        return json.load(file)
-    except ValueError as error:
-        raise CommandError(
-            f"{file.name} is not JSON: {error}", "See docs/reference/grants.md."
-        ) from None
+    return read_json_file(file, DOCUMENT_FILE, "See docs/reference/grants.md.")

@@ -9,9 +9,10 @@ from cli.client import connect, node_options, parse_dataset_name
 from cli.output import CommandError, Output, console, output_options, print_table
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
+from common.file_limits import DOCUMENT_FILE
+from common.text_files import read_text_file
 from contracts.text_formatting import format_count
 from contracts.vocabularies import term_title
-from ledger.text_files import normalize_text
 
 
 @click.group(cls=SectionedGroup)
@@ -98,6 +99,6 @@ def policy_withdraw(writer: Writer, dataset: str, reason: str) -> None:
 
 def _read_policy(file: BinaryIO) -> dict[str, str]:
     try:
-        return {"policy": normalize_text(file.read()).decode()}
+        return {"policy": read_text_file(file, DOCUMENT_FILE).decode()}
     except UnicodeDecodeError:
         raise CommandError(f"{file.name} is not valid UTF-8", "Save the policy as UTF-8.") from None
