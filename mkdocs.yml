@@ -102,6 +102,7 @@ nav:
           - reference/service-calls.md
           - reference/python-client.md
           - reference/errors.md
+          - reference/limits.md
           - reference/compatibility.md
       - Configuration and operation:
           - reference/settings.md

@@ -32,7 +32,7 @@ from common.statistics.anomalies import RULES
 from common.statistics.metrics import METRICS
 from contracts.error_classes import ErrorCode, Explanation
 from contracts.refusals import REFUSALS
-from docs.generate import formats, python_client, settings
+from docs.generate import formats, limits, python_client, settings
 from docs.generate.markdown import code, table
 from node.alarms import ALARMS
 from node.replication.peers.frames import PEER_ERRORS
@@ -327,6 +327,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "alerts": alerts_table,
     "metrics": metrics_table,
     "node settings": settings.render,
+    "limits": limits.render,
     "python client": python_client.render,
     **formats.GENERATORS,
 }

@@ -1,0 +1,1 @@
+"""Input past each limit is refused under a cap on memory and CPU time."""
