@@ -348,7 +348,7 @@ class TokenStore:
                 f"{self.path} is unreadable: {error.strerror}; a running node keeps its old tokens",
                 remedy=unavailable(error).remedy,
             ) from None
-        except (ValueError, KeyError, TypeError) as error:
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error}") from None
         try:
             self.endings.load(endings_path(self.path))
