@@ -250,6 +250,6 @@ def parse_review(data: bytes) -> dict[str, OperationReview]:
     try:
         for name, table in tomllib.loads(decode_text(data)).items():
             reviews[name] = msgspec.convert(table, OperationReview)
-    except (ValueError, msgspec.ValidationError) as error:
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise InvalidDescription(f"{name}: {error}", "Correct the review file.") from None
     return reviews

@@ -26,6 +26,7 @@ from node.admin.backup import _read_config_files
 from node.config import LimitsSection, OutgoingSection
 from node.gateway.drafting.bundles import load_bundle
 from node.gateway.drafting.datasets import infer_draft
+from node.gateway.drafting.review import parse_review
 from node.gateway.drafting.services import propose_service
 from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
@@ -253,6 +254,7 @@ def list_cases() -> list[Case]:
             "more than 32 levels",
             lambda setup: read_json_file(setup.write("[" * 4_000_000), DOCUMENT_FILE, ""),
         ),
+        Case("settings-file", "InvalidDescription", lambda _: parse_review(b"a=" + b"[" * 100_000)),
         Case("backup", "exceed 16777216 bytes", back_up),
         Case("node-response", "larger than 128 MiB", ask_node),
         Case(
