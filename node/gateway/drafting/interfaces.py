@@ -72,19 +72,15 @@ class Interface:
 
 
 class StepBudget:
-    """Bounds the work of reading a file.
-
-    Attributes:
-        spent: The steps so far.
-    """
+    """Bounds the work of reading a file."""
 
     def __init__(self) -> None:
-        self.spent = 0
+        self._remaining = STEPS_MAX
 
     def spend(self, steps: int = 1) -> None:
         """Count steps. Raises InvalidDescription after `STEPS_MAX`."""
-        self.spent += steps
-        if self.spent > STEPS_MAX:
+        self._remaining -= steps
+        if self._remaining < 0:
             raise InvalidDescription(
                 "the description is too large once its references are followed: more than "
                 f"{STEPS_MAX:,} values",

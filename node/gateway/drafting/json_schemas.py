@@ -49,35 +49,30 @@ def _parse_yaml(data: bytes, unquoted: type[str]) -> Any:
     """Build the document from parser events, with every scalar as a string.
 
     PyYAML's own loaders overflow the C stack on deep nesting, take exponential time on nested merge
-    keys, and read a property called `no` as False. Here an alias shares its anchor's value, but
-    counts as a copy of it, because later steps make one.
+    keys, and read a property called `no` as False. Here an alias shares its anchor's value.
     """
-    budget, anchors = StepBudget(), dict[str | None, tuple[Any, int]]()  # values and their sizes
-    stack: list[tuple[str | None, int, list[Any]]] = [(None, 0, [])]
+    budget, anchors = StepBudget(), dict[str | None, Any]()
+    stack: list[tuple[str | None, list[Any]]] = [(None, [])]
     for event in yaml.parse(data, getattr(yaml, "CBaseLoader", yaml.BaseLoader)):
         value: Any
         if isinstance(event, yaml.CollectionStartEvent):
             if len(stack) > NESTING_MAX:
                 raise RecursionError
-            stack.append((event.anchor, budget.spent, []))
-            budget.spend()
+            stack.append((event.anchor, []))
             continue
         if isinstance(event, yaml.CollectionEndEvent):
-            anchor, spent_before, items = stack.pop()
+            anchor, items = stack.pop()
             is_list = isinstance(event, yaml.SequenceEndEvent)
-            value = items if is_list else _build_mapping(items, budget)
-            anchors[anchor] = value, budget.spent - spent_before
+            value = anchors[anchor] = items if is_list else _build_mapping(items, budget)
         elif isinstance(event, yaml.ScalarEvent):
-            value = event.value if event.style else unquoted(event.value)
-            anchors[event.anchor] = value, 1
-            budget.spend()
+            value = anchors[event.anchor] = event.value if event.style else unquoted(event.value)
         elif isinstance(event, yaml.AliasEvent):
-            value, size = anchors.get(event.anchor, (None, 1))
-            budget.spend(size)
+            value = anchors.get(event.anchor)
         else:
             continue
-        stack[-1][2].append(value)
-    return next(iter(stack[0][2]), None)
+        budget.spend()
+        stack[-1][1].append(value)
+    return next(iter(stack[0][1]), None)
 
 
 def _build_mapping(items: list[Any], budget: StepBudget) -> Node:

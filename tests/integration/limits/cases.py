@@ -86,7 +86,7 @@ def describe(text: str) -> Callable[[Setup], object]:
 
 def make_alias_bomb() -> str:
     levels = (f"x-{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
-    return f"{OPENAPI}x-0: &a0 [a]\n{''.join(levels)}"
+    return f"{OPENAPI}x-0: &a0 [{'a' * 2_000}]\n{''.join(levels)}"
 
 
 def download_description(_: Setup) -> object:
