@@ -13,6 +13,7 @@ The verifiers, which decide what is valid:
 
 The code around them:
 
+    file_limits bounds the files of proofs and voter chains that are read
     openings    the openings of commitments that a provider discloses to an auditor
     export      writes a ledger as static files (C2SP tlog-tiles, and `export_files`)
     sources/    reads a ledger from a data directory, a ledger export or a running node

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import click
 
-from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot
+from audit.file_limits import VOTER_CHAIN_FILE
+from audit.proofs.trust import TrustRoot
 from cli import contexts
 from cli.client import CaOption, connect, describe_identity, find_ca
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary

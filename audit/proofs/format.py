@@ -17,7 +17,6 @@ import msgspec
 from msgspec import Meta
 from msgspec.inspect import type_info
 
-from common.bounded_files import FileLimit
 from contracts.exchanges import ActorKind
 from ledger.checkpoints import SIGNERS_MAX
 from ledger.codec import DECODE_ERRORS, check_file_kind, find_unknown_members
@@ -28,8 +27,6 @@ from ledger.unknown_fields import UnknownFields
 
 PROOF_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a proof file."""
-
-PROOF_FILE = FileLimit("a proof", PROOF_BYTES_MAX)
 
 PATH_HASHES_MAX = 63
 """Maximum number of hashes in an inclusion proof: the depth of a tree with 2⁶³ leaves."""

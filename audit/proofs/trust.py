@@ -23,7 +23,6 @@ from audit.proofs.format import (
     as_invalid_proof,
     decode_canonical_json,
 )
-from common.bounded_files import FileLimit
 from contracts.consortium import check_genesis, parse_node
 from contracts.state import node_key
 from ledger.anchors import Anchor
@@ -47,8 +46,6 @@ from ledger.types import LeafIndex, NodeId, TreeSize
 
 CHAIN_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a voter chain file."""
-
-VOTER_CHAIN_FILE = FileLimit("a voter chain", CHAIN_BYTES_MAX)
 
 _VOTER_CHAIN_REMEDY = (
     "If the voters have changed since genesis, pass the ledger's newest voter chain with "

@@ -10,10 +10,11 @@ from typing import Any, NoReturn
 import click
 
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
+from audit.file_limits import PROOF_FILE, VOTER_CHAIN_FILE
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.bundle import ContentReader
-from audit.proofs.format import PROOF_FILE, InvalidProof, parse_envelope
-from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot, UnconfirmedProof, describe_anchor
+from audit.proofs.format import InvalidProof, parse_envelope
+from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
 from audit.sources.mirror_source import (

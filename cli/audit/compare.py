@@ -19,9 +19,10 @@ from audit.evidence.forks import (
 )
 from audit.evidence.format import VerifiedEvidence, check_evidence
 from audit.evidence.statements import CheckpointSignature, Statements, parse_served_proposal
+from audit.file_limits import VOTER_CHAIN_FILE
 from audit.leaves import compute_roots, read_ledger_id
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot
+from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.sources.replayed_source import with_derived_keys

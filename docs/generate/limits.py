@@ -2,8 +2,7 @@
 
 from typing import NamedTuple
 
-from audit.proofs.format import PROOF_FILE
-from audit.proofs.trust import VOTER_CHAIN_FILE
+from audit.file_limits import PROOF_FILE, VOTER_CHAIN_FILE
 from cli import client, import_xroad
 from common import cedar, file_limits
 from common.bounded_files import FileLimit

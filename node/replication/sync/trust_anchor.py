@@ -9,8 +9,9 @@ from contextlib import closing
 
 import structlog
 
+from audit.file_limits import VOTER_CHAIN_FILE
 from audit.proofs.build import Unprovable
-from audit.proofs.trust import VOTER_CHAIN_FILE, TrustRoot, UnconfirmedProof, describe_anchor
+from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from common.text_files import read_text_file
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets

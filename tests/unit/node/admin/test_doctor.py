@@ -131,10 +131,10 @@ def test_ipv6_address_with_an_ipv4_listener_is_reported(node_dir: Path) -> None:
 def test_permission_error_suggests_running_as_node_user(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def forbidden(path: Path) -> bytes:
+    def forbidden(path: Path, *_: object) -> bytes:
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
-    monkeypatch.setattr(Path, "read_bytes", forbidden)
+    monkeypatch.setattr(Path, "open", forbidden)
     assert "Run this as root or as the node's user" in run_doctor(node_dir).output
 
 
