@@ -62,7 +62,7 @@ _SOURCES = {
         f"The result's limit plus {size(http.ROW_OVERHEAD_BYTES)} per permitted row; for an "
         f"export, {size(http.EXPORT_BYTES_MAX)}. A value counts as "
         f"{http_reader.VALUE_BYTES_MIN} bytes or more.",
-        "`source-failed`. Request smaller pages.",
+        "`source-invalid-data`. Request smaller pages.",
     ),
 }
 
