@@ -82,7 +82,8 @@ class StepBudget:
         self._remaining -= steps
         if self._remaining < 0:
             raise InvalidDescription(
-                "the description is too large once its references are followed",
+                "the description is too large once its references are followed: more than "
+                f"{STEPS_MAX:,} values",
                 "Publish a file with fewer operations.",
             )
 

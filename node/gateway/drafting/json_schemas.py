@@ -37,7 +37,9 @@ def parse_document(data: bytes, unquoted: type[str] = str) -> Any:
         except ValueError:
             return _parse_yaml(data, unquoted)
     except RecursionError:
-        raise InvalidDescription("the description is nested too deeply") from None
+        raise InvalidDescription(
+            f"the description is nested too deeply: more than {NESTING_MAX} levels"
+        ) from None
     except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raise InvalidDescription(f"the file is not JSON, YAML or XML: {reason}") from None
@@ -68,6 +70,7 @@ def _parse_yaml(data: bytes, unquoted: type[str]) -> Any:
             value = anchors.get(event.anchor)
         else:
             continue
+        budget.spend()
         stack[-1][1].append(value)
     return next(iter(stack[0][1]), None)
 
