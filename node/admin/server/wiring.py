@@ -36,6 +36,7 @@ from node.privacy.usage_index.wiring import set_up_usage_index
 from node.replication.credentials.backup_key import find_sealing_secret
 from node.replication.credentials.identity import Identity, load_identity
 from node.replication.credentials.record_signer import RecordSigner
+from node.replication.runtime.exchange_indexer import set_up_exchange_index
 from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import Node
 from node.replication.wiring import set_up_replication, set_up_witnesses
@@ -73,6 +74,7 @@ async def _set_up_node(lifecycle: Lifecycle, config: Config) -> DepartmentContex
         health=set_up_health(lifecycle, issuer_keys, outgoing),
         witness_client=set_up_witnesses(lifecycle),
         usage_stats=set_up_statistics(lifecycle),
+        exchange_index=set_up_exchange_index(lifecycle),
     )
     set_up_department = partial(_set_up_department, lifecycle, shared, Databases())
     owner = set_up_department(hosted_config=None)
