@@ -34,30 +34,17 @@ def normalize_id(text: str) -> str:
 def find_ids(source: KeyValueReader, hex_prefix: str, *, kind: str) -> list[str]:
     """Return up to two ids that start with a lower-case hexadecimal prefix.
 
-    Two are enough to show that the prefix is ambiguous. `kind` is a key of `KEY_PREFIXES`, or
-    "exchange", for which all attachments are searched.
+    Two are enough to show that the prefix is ambiguous. `kind` is a key of `KEY_PREFIXES`.
     """
-    if kind == "exchange":
-        return _find_exchange_ids(source, hex_prefix)
     prefix, padding = KEY_PREFIXES[kind], len(hex_prefix) % 2
     first, last = (prefix + bytes.fromhex(hex_prefix + padding * digit) for digit in "0f")
     entries = source.scan(first, store_keys.prefix_end(last))
     return [key[len(prefix) :].hex() for key, _ in islice(entries, 2)]
 
 
-def _find_exchange_ids(source: KeyValueReader, hex_prefix: str) -> list[str]:
-    start = bytes.fromhex(hex_prefix[: len(hex_prefix) // 2 * 2])
-    found = {
-        item[EXCHANGE_ID].hex()
-        for _, data in source.scan(store_keys.ATTACHED, store_keys.prefix_end(store_keys.ATTACHED))
-        if start in data
-        for item in _read_items(data)
-    }
-    return sorted(each for each in found if each.startswith(hex_prefix))[:2]
-
-
-def _read_items(attachment: bytes) -> tuple[bytes, ...]:
+def list_exchange_ids(attachment: bytes) -> list[bytes]:
+    """Return the exchange id of each item in an attachment, without validating the items."""
     try:
-        return parse_items(attachment)
+        return [item[EXCHANGE_ID] for item in parse_items(attachment)]
     except Malformed:  # a document
-        return ()
+        return []

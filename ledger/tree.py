@@ -162,6 +162,11 @@ def consistency_proof(
     return tuple(siblings)
 
 
+def tree_root(nodes: NodeReader, size: TreeSize) -> bytes:
+    """Return the root over the first `size` leaves, size > 0."""
+    return _range_root(nodes, 0, size)
+
+
 def _split(count: int) -> int:
     """Return the largest power of two smaller than `count` (≥ 2) (RFC 9162 §2.1.1)."""
     return 1 << ((count - 1).bit_length() - 1)

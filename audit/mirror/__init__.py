@@ -4,12 +4,13 @@
     genesis.json     the genesis file
     ledger-N/        LevelDB: leaves, attachments, certificates and all that derives from them
     tables.duckdb    the tables of `audit.sql.tables`; tables.json says what they cover
+    exchange-index/  LevelDB: the leaves of each exchange id (`audit.sources.exchange_index`)
     evidence/        what invalid or forked sources have served
 
 A sync verifies new blocks into a copy of the store that shares its immutable files, and commits by
 replacing mirror.json. Until then nothing has changed, wherever the sync fails or is killed. The
 copy is saved in steps, and the next sync continues with it, but no other command reads it. The
-tables are a cache of the store, and are brought up to date before they are read.
+tables and the index are caches of the store, and are brought up to date before they are read.
 """
 
 from audit.mirror.reader import Mirror

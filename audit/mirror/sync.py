@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from audit.evidence.forks import TruncatedLedger
 from audit.mirror.reader import SourceNewer, SourceUnconfirmed, confirm_mirror, read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
+from audit.sources.exchange_index import update_exchange_index
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
@@ -394,6 +395,7 @@ class _Sync:
             (self._path / STAMP_FILE).unlink(missing_ok=True)
         replace_file(self._path / STATUS_FILE, status.to_json())
         update_tables(self._path, status, store, self._progress)
+        update_exchange_index(self._path, store).close()
         return status
 
     def _keep_evidence(self, source: LedgerSource, findings: Sequence[Finding]) -> Path:

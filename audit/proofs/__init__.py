@@ -4,6 +4,7 @@
     build            builds a proof from a store, as of its newest certificate
     verify           verifies a proof offline, independently of `build`
     trust            follows the voter chain to find who may certify a block
+    consistency      proves that one tree is a prefix of another
     invitation       the genesis and a voter chain in one file, for a new node
     certified_view   verifies records, items and state values against the certified block
     access_log       verifies a person's access log

@@ -6,15 +6,16 @@ replayed in memory. Every proof is verified before it is returned: a corrupt sto
 never an invalid proof.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
-from itertools import islice
-from typing import Concatenate
+from itertools import chain, islice
+from typing import Annotated, Concatenate, Literal, NamedTuple
 
 import msgspec
+from msgspec import Meta
 
-from audit.leaves import compute_roots
+from audit.proofs.consistency import build_consistency_file
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AccessLogStatement,
@@ -27,6 +28,7 @@ from audit.proofs.format import (
     ConsistencyPart,
     GrantStatement,
     ItemPart,
+    JsonObject,
     ListedGrant,
     ListedIndex,
     ListedProvider,
@@ -47,10 +49,12 @@ from audit.proofs.format import (
     UsageIndexEntries,
     VoterChain,
     VoterChange,
+    parse_proof,
 )
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.verify.replay import Replay
+from common.id_prefix import list_exchange_ids
 from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
@@ -88,7 +92,13 @@ from contracts.usage_index_proofs import (
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
-from ledger.checkpoints import Certificate, parse_certificate, required_sets, signatures_needed
+from ledger.checkpoints import (
+    Certificate,
+    Checkpoint,
+    parse_certificate,
+    required_sets,
+    signatures_needed,
+)
 from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed, NewerVersion
 from ledger.genesis import GenesisFile
@@ -117,6 +127,9 @@ BUNDLE_EVENTS_MAX = 1_000
 RECEIPTS_PER_ID_MAX = 100
 """The search for an exchange id ends at this many receipts. Honest providers write only one."""
 
+_RECORD_PART_BYTES_MIN = 512
+"""A receipt's record and its inclusion proof take more than this in a file."""
+
 _CORRUPT_REMEDY = "Run `concordat audit verify` on the data directory to find out what is corrupt."
 
 
@@ -126,6 +139,40 @@ class Unprovable(Exception):
     def __init__(self, message: str, remedy: str) -> None:
         super().__init__(message)
         self.remedy = remedy
+
+
+class AmbiguousPrefix(Unprovable):
+    """An abbreviated exchange id matches several."""
+
+
+class IndexedLeaves(NamedTuple):
+    """What an index knows about an exchange id (`audit.sources.exchange_index`).
+
+    Attributes:
+        leaves: The indexes of the leaves that may mention the id, ascending.
+        indexed_count: The index covers this many leaves. The others have to be scanned.
+    """
+
+    leaves: Sequence[int]
+    indexed_count: int
+
+
+NOT_INDEXED = IndexedLeaves((), 0)
+
+ExchangeKind = Literal["bundle", "receipt"]
+
+
+class ExchangeProofs(JsonObject, frozen=True):
+    """The proofs about one exchange id.
+
+    Attributes:
+        files: A proof file for each receipt, in ledger order. Honest providers write only one.
+        key_state: The state of a requested key at the files' certificate. With it, the holder of
+            the consumer's signature can add that to a bundle without disclosing it to the prover.
+    """
+
+    files: Annotated[tuple[str, ...], Meta(min_length=1, max_length=RECEIPTS_PER_ID_MAX)]
+    key_state: StatePart | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +211,7 @@ class Prover:
         include_departments: bool = True,
         roots: TileRoots | None = None,
         state_pages: UnflushedPageCache | None = None,
+        find_indexed: Callable[[bytes], IndexedLeaves] = lambda _: NOT_INDEXED,
     ) -> None:
         """Choose the certificate that all proofs are based on.
 
@@ -175,6 +223,7 @@ class Prover:
             roots: A cache of the roots of the source's full tiles, shared between provers. Without
                 it, each prover hashes up to 255 tiles per level.
             state_pages: A cache of the source's unflushed state pages, shared likewise.
+            find_indexed: Looks up an exchange id, or a prefix, in an index of the source.
 
         Raises:
             Unprovable: The source contains a different ledger, or has no certificate.
@@ -183,6 +232,7 @@ class Prover:
         self._source = source
         self._roots = roots
         self._state_pages = state_pages
+        self._find_indexed = find_indexed
         if source.get(store_keys.GENESIS_MARK) != genesis.genesis_bytes:
             raise Unprovable(
                 "the store does not belong to this genesis file",
@@ -212,41 +262,12 @@ class Prover:
 
     def consistency(self, old_size: int, new_size: int) -> bytes:
         """Prove that one tree is a prefix of another (RFC 9162 §2.1.4), as JSON for other tools."""
-        if not 0 < old_size <= new_size <= self._size:
-            raise Unprovable(
-                f"the sizes must be in ascending order, and the ledger has {self._size} leaves",
-                "Specify other sizes.",
-            )
-        old, new = TreeSize(old_size), TreeSize(new_size)
-        roots = compute_roots(self._source, [old, new])
-        proof = {
-            "old_size": old,
-            "old_root": roots[old],
-            "new_size": new,
-            "new_root": roots[new],
-            "hashes": consistency_proof(self._nodes, old_size=old, new_size=new),
-        }
-        return msgspec.json.format(msgspec.json.encode(proof), indent=1) + b"\n"
+        return prove_consistency(self._nodes, old_size, new_size, self._certificate.checkpoint)
 
     def tlog_proof(self, record_id: bytes) -> bytes:
         """Prove that a record is in the ledger, as a C2SP tlog-proof that includes its leaf."""
-        try:
-            part = self._record_part(record_id)
-            # Deleting a spare signature would change the signers and the time that are shown.
-            quorum = {entry.node_id for entry in self._certificate_part(self._certificate).signers}
-            signers = [
-                entry for entry in self._certificate.signers if entry.node_id.hex() in quorum
-            ]
-            data = TlogProof(
-                part.leaf_index,
-                tuple(hashes_of(part.path)),
-                Certificate.of(self._certificate.checkpoint, signers).to_note(),
-                part.leaf,
-            ).to_bytes()
-            check_tlog_proof(data, TrustRoot(self._genesis, self.voters()))
-        except LedgerError as error:
-            raise _invalid_proof_error(error) from None
-        return data
+        trust = TrustRoot(self._genesis, self.voters())
+        return convert_to_tlog_proof(self.record(record_id), trust)
 
     def voters(self, tree_size: int = 0) -> bytes:
         """Build the voter chain file, whose trust anchor is this prover's certificate.
@@ -266,17 +287,17 @@ class Prover:
             if 0 < old_size < self._size:
                 path = consistency_proof(self._nodes, old_size=old_size, new_size=self._size)
                 consistency = ConsistencyPart(old_size, b"".join(path))
-            chain = VoterChain(
+            data = VoterChain(
                 format="concordat/voters/1",
                 ledger_id=self._genesis.ledger_id.hex(),
                 changes=tuple(self._voter_changes()),
                 anchor=AnchorPart(self._certificate_part(self._certificate), self._block_part()),
                 consistency=consistency,
             ).to_json()
-            TrustRoot(self._genesis, chain)
+            TrustRoot(self._genesis, data)
         except LedgerError as error:
             raise _invalid_proof_error(error) from None
-        return chain
+        return data
 
     def _block_part(self) -> BlockPart:
         return BlockPart(self._read_leaf(self._size - 1), self._inclusion_path(self._size - 1))
@@ -294,11 +315,7 @@ class Prover:
                 block=self._block_part(),
                 statement=statement,
             ).to_json()
-            if len(data) > PROOF_BYTES_MAX:
-                raise Unprovable(
-                    f"the proof has {len(data)} bytes, at most {PROOF_BYTES_MAX} are allowed",
-                    "Prove its records individually.",
-                )
+            _check_size(len(data))
             if verify:
                 check_proof(data, self._genesis, self.voters())
         except LedgerError as error:
@@ -508,10 +525,60 @@ class Prover:
         """Prove that an exchange has a receipt. It must have only one; see `find_receipts`."""
         return self._find_only_receipt(exchange_id, record_id)
 
+    def exchange(
+        self,
+        kind: ExchangeKind,
+        hex_prefix: str,
+        *,
+        record_id: bytes | None = None,
+        request_key: bytes | None = None,
+    ) -> ExchangeProofs:
+        """Prove every receipt with an exchange id, from the ledger alone.
+
+        Args:
+            hex_prefix: The id, or at least `PREFIX_LENGTH_MIN` of its lower-case digits.
+            record_id: As in `find_receipts`.
+            request_key: A key whose state to prove too.
+        """
+        files: list[str] = []
+        for receipt in self.find_receipts(self._resolve_exchange_id(hex_prefix), record_id):
+            if len(files) > 1 and sum(map(len, files)) > PROOF_BYTES_MAX // 2:
+                break  # two files show that the id is repeated
+            files.append(self._prove_found_receipt(kind, receipt).decode())
+        key_state = None if request_key is None else self._state_part(record_key_key(request_key))
+        return ExchangeProofs(tuple(files), key_state)
+
     @_as_proof
-    def prove_receipt(self, receipt: ReceiptStatement) -> ReceiptStatement:
-        """Prove one of the results of `find_receipts`."""
-        return receipt
+    def _prove_found_receipt(self, kind: ExchangeKind, receipt: ReceiptStatement) -> Statement:
+        return self._bundle_statement(receipt) if kind == "bundle" else receipt
+
+    def _resolve_exchange_id(self, hex_prefix: str) -> bytes:
+        if len(hex_prefix) == 2 * HASH_BYTES:
+            return bytes.fromhex(hex_prefix)
+        matches = set[bytes]()
+        for _, data in self._iter_attachments(bytes.fromhex(hex_prefix[: len(hex_prefix) & ~1])):
+            matches |= {id_ for id_ in list_exchange_ids(data) if id_.hex().startswith(hex_prefix)}
+            if len(matches) > 1:
+                raise AmbiguousPrefix(
+                    f"more than one exchange matches {hex_prefix}", "Specify the full id."
+                )
+        if not matches:
+            raise Unprovable(
+                f"no exchange matches {hex_prefix}",
+                "Check that this is the id of the exchange, and that the ledger's copy is up to "
+                "date.",
+            )
+        return matches.pop()
+
+    def _iter_attachments(self, prefix: bytes) -> Iterator[tuple[int, bytes]]:
+        """Yield the leaf index and data of each attachment with the start of an exchange id."""
+        leaves, indexed_count = self._find_indexed(prefix)
+        keys = (store_keys.attached_key(LeafIndex(each)) for each in leaves if each < self._size)
+        pairs: Iterator[tuple[bytes, bytes]] = ((key, self._source.get(key) or b"") for key in keys)
+        if indexed_count < self._size:
+            start, stop = map(store_keys.attached_key, map(LeafIndex, (indexed_count, self._size)))
+            pairs = chain(pairs, self._source.scan(start, stop))
+        return ((store_keys.read_number(key[1:]), data) for key, data in pairs if prefix in data)
 
     def find_receipts(
         self, exchange_id: bytes, record_id: bytes | None = None
@@ -519,8 +586,7 @@ class Prover:
         """Return the 1 to `RECEIPTS_PER_ID_MAX` receipts with an exchange id, in ledger order.
 
         Args:
-            record_id: The record to search. Without it, all of the ledger's attachments are
-                searched.
+            record_id: The record to search. Without it, the whole ledger is searched.
         """
         try:
             found = list(islice(self._iter_receipts(exchange_id, record_id), RECEIPTS_PER_ID_MAX))
@@ -547,18 +613,12 @@ class Prover:
         self, exchange_id: bytes, record_id: bytes | None
     ) -> Iterator[ReceiptStatement]:
         if record_id is None:
-            stop = store_keys.attached_key(LeafIndex(self._size))
-            pairs = self._source.scan(store_keys.ATTACHED, stop)
+            attachments = self._iter_attachments(exchange_id)
         else:
-            attachment_key = store_keys.attached_key(
-                LeafIndex(self._record_part(record_id).leaf_index)
-            )
-            attachment = self._source.get(attachment_key)
-            pairs = iter(() if attachment is None else ((attachment_key, attachment),))
-        for key, data in pairs:
-            if exchange_id not in data:
-                continue
-            index = store_keys.read_number(key[1:])
+            index = self._record_part(record_id).leaf_index
+            data = self._source.get(store_keys.attached_key(LeafIndex(index))) or b""
+            attachments = iter([(index, data)] if exchange_id in data else [])
+        for index, data in attachments:
             record = parse_leaf(self._read_leaf(index))
             if record.header.kind != "exchange.receipts":
                 continue
@@ -598,16 +658,11 @@ class Prover:
 
         Args:
             signature: The consumer's signature on the request, from the provider's vault.
-            leaves_max: How many leaves after the receipt to search for its acknowledgement, void
+            leaves_max: How many leaves to read in search of the receipt's acknowledgement, void
                 and outcome. By default, all.
         """
         found = self._find_only_receipt(exchange_id, record_id)
         return self._bundle_statement(found, openings, signature, leaves_max)
-
-    @_as_proof
-    def prove_bundle(self, receipt: ReceiptStatement) -> BundleStatement:
-        """Build the evidence bundle for a result of `find_receipts`, from the ledger alone."""
-        return self._bundle_statement(receipt)
 
     def _bundle_statement(
         self,
@@ -620,7 +675,7 @@ class Prover:
         record = parse_leaf(receipt.record.leaf)
         line = receipt_lines(record)[receipt.line]
         grant = self._get_grant(line.grant_id)
-        event_ids = []
+        event_ids: Iterable[bytes] = ()
         if line.version != grant.version and grant.events.count <= BUNDLE_EVENTS_MAX:
             event_ids = self._read_list_items(grant_events_list(grant.grant_id), grant.events)
         acknowledgement, void, outcome = self._find_follow_ups(receipt, grant, leaves_max)
@@ -662,7 +717,12 @@ class Prover:
         acknowledgement = void = None
         outcome_ids: list[bytes] = []
         start = part.record.leaf_index + 1
-        for index in range(start, min(self._size, start + (leaves_max or self._size))):
+        leaves, indexed_count = self._find_indexed(receipt.exchange_id)
+        candidates = chain(
+            (each for each in leaves if start <= each < self._size),
+            range(max(start, indexed_count), self._size),
+        )
+        for index in islice(candidates, leaves_max):
             if acknowledgement and (void or not grant.voided):
                 break  # an outcome precedes the acknowledgement
             data = self._read_leaf(index)
@@ -703,30 +763,29 @@ class Prover:
                     return ItemPart(item, line_index, item_index, path, record_part)
         return None
 
-    def _read_list(self, key: bytes) -> list[bytes]:
-        """Return the items of an append-only list as of the certificate, in order."""
+    def _read_list(self, key: bytes) -> Iterator[bytes]:
+        """Yield the items of an append-only list as of the certificate, in order."""
         value = self._get_state().get(key)
         return self._read_list_items(key, EMPTY_LIST if value is None else parse_list_head(value))
 
-    def _read_list_items(self, key: bytes, head: ListHead) -> list[bytes]:
+    def _read_list_items(self, key: bytes, head: ListHead) -> Iterator[bytes]:
         list_key_hash = hash_key(key)
-        return [
-            self._read_required(
+        for position in range(head.count):
+            yield self._read_required(
                 store_keys.list_item_key(list_key_hash, number=position),
                 f"item {position} of a list",
             )
-            for position in range(head.count)
-        ]
 
     @_as_proof
     def receipts(self, grant_id: bytes) -> ReceiptsStatement:
         """Prove the complete list of a grant's receipts."""
-        items = self._read_list_items(receipts_list(grant_id), self._get_grant(grant_id).receipts)
-        return ReceiptsStatement(
-            grant_id=grant_id.hex(),
-            state=self._grant_part(grant_id),
-            records=tuple(self._record_part(item[:32]) for item in items),
-        )
+        head, records, size_bytes = self._get_grant(grant_id).receipts, [], 0
+        _check_size(head.count * _RECORD_PART_BYTES_MIN)
+        for item in self._read_list_items(receipts_list(grant_id), head):
+            records.append(part := self._record_part(item[:32]))
+            size_bytes += (len(part.leaf) + len(part.path)) * 4 // 3  # in base64
+            _check_size(size_bytes)
+        return ReceiptsStatement(grant_id.hex(), self._grant_part(grant_id), tuple(records))
 
     def access_log(
         self, period: int | None, logs: Mapping[str, Sequence[VerifiableAccessLog]]
@@ -808,6 +867,41 @@ class Prover:
             leaf_path=leaf.path,
             tagged=_index_entries_part(missing.tagged),
             untagged=_index_entries_part(missing.untagged),
+        )
+
+
+def prove_consistency(nodes: NodeReader, old_size: int, new_size: int, end: Checkpoint) -> bytes:
+    """Like `Prover.consistency`, for the tree of any certified checkpoint."""
+    if not 0 < old_size <= new_size <= end.tree_size:
+        raise Unprovable(
+            f"the sizes must be in ascending order, and the ledger has {end.tree_size} leaves",
+            "Specify other sizes.",
+        )
+    try:
+        return build_consistency_file(nodes, TreeSize(old_size), TreeSize(new_size), end)
+    except LedgerError as error:
+        raise _invalid_proof_error(error) from None
+
+
+def convert_to_tlog_proof(record_proof: bytes, trust: TrustRoot) -> bytes:
+    """Convert the verified proof file of a record to a verified C2SP tlog-proof."""
+    proof = parse_proof(record_proof)
+    assert isinstance(proof.statement, RecordStatement), "the caller has verified its kind"
+    part, certificate = proof.statement.record, trust.build_certificate(proof.certificate)
+    path = tuple(hashes_of(part.path))
+    data = TlogProof(part.leaf_index, path, certificate.to_note(), part.leaf).to_bytes()
+    try:
+        check_tlog_proof(data, trust)
+    except LedgerError as error:
+        raise _invalid_proof_error(error) from None
+    return data
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > PROOF_BYTES_MAX:
+        raise Unprovable(
+            f"the proof has at least {size_bytes} bytes, at most {PROOF_BYTES_MAX} are allowed",
+            "Prove its records individually.",
         )
 
 

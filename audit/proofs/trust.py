@@ -12,7 +12,7 @@ a trust anchor (`ledger.anchors`), and must not come from the sender of the proo
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from audit.leaves import compute_roots
+from audit.proofs.consistency import TreeOpener, verify_prefix_root
 from audit.proofs.format import (
     BlockPart,
     CertificatePart,
@@ -39,7 +39,6 @@ from ledger.errors import CertificateRefused, LedgerError, ProofMismatch
 from ledger.genesis import GenesisFile
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.state_tree import NeighbourLeaf, StateProof, check_absence, check_presence
-from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize
@@ -106,13 +105,13 @@ class TrustRoot:
         chain: bytes | None = None,
         *,
         trusted: Sequence[Anchor] = (),
-        ledger: KeyValueReader | None = None,
+        ledger: TreeOpener | None = None,
     ) -> None:
         """Verify the genesis and, if given, a voter chain file. Raises InvalidProof if invalid.
 
         Args:
             trusted: Further anchors of this ledger, such as a saved checkpoint.
-            ledger: A source of leaves from which to prove prefixes. It need not be trusted.
+            ledger: A tree from which to prove prefixes. It need not be trusted.
         """
         with as_invalid_proof():
             genesis.check()
@@ -137,7 +136,7 @@ class TrustRoot:
 
     def verify_block(self, certificate: CertificatePart, block: BlockPart) -> CertifiedBlock:
         """Verify a block header and its certificate. Raises a LedgerError if either is invalid."""
-        full_certificate = self._build_certificate(certificate)
+        full_certificate = self.build_certificate(certificate)
         header = self._verify_header(block, full_certificate)
         sets = required_sets(self._voters_before(header.height), header.voters)
         return CertifiedBlock(full_certificate, header, self._verify_quorum(full_certificate, sets))
@@ -202,10 +201,12 @@ class TrustRoot:
         end = anchor.checkpoint
         if self._ledger is None or end is None or checkpoint.tree_size > end.tree_size:
             return False
-        roots = compute_roots(self._ledger, [checkpoint.tree_size, end.tree_size])
-        if roots.get(end.tree_size) != end.root:
+        try:
+            nodes = self._ledger(TreeSize(end.tree_size))
+            root = verify_prefix_root(nodes, TreeSize(checkpoint.tree_size), end)
+        except LedgerError:
             return False
-        if roots[checkpoint.tree_size] != checkpoint.root:
+        if root != checkpoint.root:
             raise InvalidProof(
                 "checkpoint", f"it is not in the ledger's history ({describe_anchor(anchor)})"
             )
@@ -260,8 +261,8 @@ class TrustRoot:
             sets for change_height, sets in reversed(self._voter_history) if change_height < height
         )
 
-    def _build_certificate(self, part: CertificatePart) -> Certificate:
-        """Build the certificate. Canonical encoding requires its signers to be sorted."""
+    def build_certificate(self, part: CertificatePart) -> Certificate:
+        """Build a certificate without verifying it. Its signers must be sorted and unique."""
         checkpoint = Checkpoint(self.genesis.ledger_id, part.height, part.tree_size, part.root)
         cosignatures = [
             Cosignature(bytes.fromhex(entry.node_id), entry.timestamp_s, entry.signature)

@@ -32,6 +32,7 @@ from audit.proofs.access_log import describe_access_log
 from audit.proofs.bundle import ContentReader, verify_bundle
 from audit.proofs.certified_view import CertifiedView, Description, verify_signed_inclusion
 from audit.proofs.consent import verify_consent
+from audit.proofs.consistency import TreeOpener
 from audit.proofs.format import (
     AccessLogStatement,
     BundleStatement,
@@ -67,7 +68,6 @@ from ledger.codec import Decoder
 from ledger.errors import NewerFormatVersion, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
-from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import matches_head
@@ -110,7 +110,7 @@ def check_proof(
     voters: bytes | None = None,
     *,
     trusted: Sequence[Anchor] = (),
-    ledger: KeyValueReader | None = None,
+    ledger: TreeOpener | None = None,
     content: ContentReader | None = None,
 ) -> VerifiedProof:
     """Verify a proof file, and return what it proves.
@@ -121,7 +121,7 @@ def check_proof(
     Args:
         voters: The content of the voter chain file, required once the voters have changed.
         trusted: Further anchors of the genesis file's ledger, such as a saved checkpoint.
-        ledger: A source of leaves from which to prove that the proof precedes an anchor.
+        ledger: A tree from which to prove that the proof precedes an anchor.
         content: For an evidence bundle, content to check instead of any that it contains.
 
     Raises:
@@ -146,7 +146,7 @@ def _load_trust(
     genesis: GenesisFile,
     voters: bytes | None,
     trusted: Sequence[Anchor],
-    ledger: KeyValueReader | None,
+    ledger: TreeOpener | None,
     proof: Proof | ProofEnvelope,
 ) -> TrustRoot:
     """Return the trust root of the ledger that a proof is about, which may be a predecessor."""

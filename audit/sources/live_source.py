@@ -6,7 +6,8 @@ The data goes into a temporary store, so memory use is bounded. The node is not 
 import re
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -21,6 +22,7 @@ from common.connection_faults import ConnectionFault, diagnose
 from common.proxy import PROXY_REMEDY, InvalidProxy, describe_proxy_failure, select_proxy
 from common.tokens import warn_about_expiry
 from ledger import store_keys
+from ledger.codec import DECODE_ERRORS
 from ledger.types import LeafIndex
 
 PAGE_LEAVES = 5_000
@@ -41,6 +43,25 @@ _TRY_ANOTHER_NODE = "Try another department's node, or use a copy of this node's
 
 _Pairs = list[tuple[bytes, bytes]]
 _PAIRS_DECODER = msgspec.msgpack.Decoder(Annotated[_Pairs, msgspec.Meta(max_length=PAIRS_MAX)])
+
+
+class NodeProblem(msgspec.Struct, frozen=True):
+    """The members of an error response (RFC 9457) that say what happened."""
+
+    type: Annotated[str, msgspec.Meta(max_length=200)]
+    detail: Annotated[str, msgspec.Meta(max_length=2_000)]
+    remedy: Annotated[str, msgspec.Meta(max_length=2_000)]
+
+    @property
+    def code(self) -> str:
+        """The error code, such as `not-found`."""
+        return self.type.rpartition(":")[2]
+
+
+class NodeRefusal(SourceUnreadable):
+    """A node responded with an error status. `problem` is its explanation, if it gave one."""
+
+    problem: NodeProblem | None = None
 
 
 class LiveSource:
@@ -180,22 +201,45 @@ class LiveSource:
                 f"not enough disk space in {self._directory} for the node's ledger",
                 f"Set TMPDIR to a directory on a larger disk. {_TRY_ANOTHER_NODE}",
             )
-        received = bytearray()
+        body, headers = fetch_response(http, path, params)
         try:
-            with http.stream("GET", path, params=params) as response:
-                if response.status_code != 200:
-                    raise _status_error(response.status_code)
-                for chunk in response.iter_raw():
-                    received += chunk
-                    if len(received) > PAGE_BYTES_MAX:
-                        message = f"the node's response exceeds {PAGE_BYTES_MAX} bytes"
-                        raise SourceUnreadable(message, _TRY_ANOTHER_NODE)
-                return _PAIRS_DECODER.decode(received), response.headers["Concordat-Next"]
-        except httpx2.TransportError as error:
-            raise _transport_error(http, error) from None
-        except (httpx2.HTTPError, msgspec.MsgspecError, KeyError) as error:
-            message = f"the node sent an invalid response to {path}: {error}"
-            raise SourceUnreadable(message, _TRY_ANOTHER_NODE) from None
+            return _PAIRS_DECODER.decode(body), headers["Concordat-Next"]
+        except (msgspec.MsgspecError, KeyError) as error:
+            raise _invalid_response_error(path, error) from None
+
+
+def fetch_response(
+    http: httpx2.Client, path: str, params: Mapping[str, str | int], *, timeout_s: float = TIMEOUT_S
+) -> tuple[bytes, httpx2.Headers]:
+    """GET the body and the headers of a response of at most `PAGE_BYTES_MAX`.
+
+    Raises:
+        NodeRefusal: The status is not 200.
+        SourceUnreadable: The request failed, or the response is too large.
+    """
+    received = bytearray()
+    try:
+        with http.stream("GET", path, params=params, timeout=timeout_s) as response:
+            for chunk in response.iter_raw():
+                received += chunk
+                if len(received) > PAGE_BYTES_MAX:
+                    message = f"the node's response exceeds {PAGE_BYTES_MAX} bytes"
+                    raise SourceUnreadable(message, _TRY_ANOTHER_NODE)
+    except httpx2.TransportError as error:
+        raise _transport_error(http, error) from None
+    except httpx2.HTTPError as error:
+        raise _invalid_response_error(path, error) from None
+    if response.status_code != 200:
+        refusal = _status_error(response.status_code)
+        with suppress(*DECODE_ERRORS):
+            refusal.problem = msgspec.json.decode(received, type=NodeProblem)
+        raise refusal
+    return bytes(received), response.headers
+
+
+def _invalid_response_error(path: str, error: Exception) -> SourceUnreadable:
+    message = f"the node sent an invalid response to {path}: {error}"
+    return SourceUnreadable(message, _TRY_ANOTHER_NODE)
 
 
 def create_client(url: str, token: str) -> httpx2.Client:
@@ -230,10 +274,10 @@ def _transport_error(http: httpx2.Client, error: httpx2.TransportError) -> NodeU
     return NodeUnreachable(message, get_tls_remedy(error) or fault.remedy)
 
 
-def _status_error(status: int) -> SourceUnreadable:
+def _status_error(status: int) -> NodeRefusal:
     """Convert an HTTP error status to an exception with a remedy."""
     if status == 407:
-        return SourceUnreadable("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
+        return NodeRefusal("the proxy requires valid credentials (status 407)", PROXY_REMEDY)
     explanations = {
         401: (
             "it does not recognize this token, or the token has expired",
@@ -255,4 +299,4 @@ def _status_error(status: int) -> SourceUnreadable:
     }
     reason, remedy = explanations.get(status, ("", "Check the node's `/readyz`, and try again."))
     message = f"the node responded with status {status}"
-    return SourceUnreadable(f"{message}: {reason}" if reason else message, remedy)
+    return NodeRefusal(f"{message}: {reason}" if reason else message, remedy)

@@ -72,7 +72,7 @@ def open_ledger(
     """
     opened: AbstractContextManager[LedgerSource]
     if is_live(target):
-        secret = _read_secret(target, token)
+        secret = read_secret(target, token)
         opened = LiveSource(target, secret, statements=statements, on_demand=on_demand)
     else:
         opened = _open_directory(target, check_files=check_files)
@@ -124,7 +124,8 @@ def _find_data_directory(node_directory: Path) -> Path:
     return data
 
 
-def _read_secret(target: str, token: str | None) -> str:
+def read_secret(target: str, token: str | None) -> str:
+    """Return a node's token, which may be given as `@file`. Raises SourceUnreadable."""
     try:
         return read_token(token)
     except InvalidToken as error:

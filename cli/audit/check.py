@@ -12,10 +12,11 @@ import click
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.bundle import ContentReader
+from audit.proofs.consistency import TreeOpener, open_tree
 from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_envelope
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
-from audit.sources.loader import open_ledger
+from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
     DEFAULT_MIRROR,
     MIRROR_VARIABLE,
@@ -26,7 +27,8 @@ from audit.sources.replayed_source import with_derived_keys
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import LedgerSource, SourceUnreadable
 from cli.audit.bundle_content import extract_content, read_content, verify_body
-from cli.client import load_credentials, target_options
+from cli.audit.node_prover import NodeProver
+from cli.client import target_options
 from cli.output import (
     ROUNDING_NOTE,
     CommandError,
@@ -49,7 +51,6 @@ from ledger.anchors import Anchor
 from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
-from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import FIRST_LINE
 
@@ -136,19 +137,24 @@ def check(
     genesis = require_genesis(genesis_path)
     data = read_text_file(file, bytes_max=PROOF_BYTES_MAX)
     voters = None if voters_path is None else read_text_file(voters_path)
-    if target is not None:
-        token = load_credentials(target, token)
     store = TrustedCheckpointStore()
     trusted = store.list_anchors(genesis.ledger_id)
     content = None if content_path is None else partial(read_content, content_path)
 
-    def check_with(ledger: LedgerSource | None) -> VerifiedFile:
+    def check_with(ledger: LedgerSource | NodeProver | None) -> VerifiedFile:
         chain = _find_voter_chain(data, genesis, ledger, store) if voters is None else voters
-        return check_file(data, genesis, chain, trusted=trusted, ledger=ledger, content=content)
+        tree: TreeOpener | None = None
+        if ledger is not None:
+            tree = (
+                ledger.open_tree if isinstance(ledger, NodeProver) else partial(open_tree, ledger)
+            )
+        return check_file(data, genesis, chain, trusted=trusted, ledger=tree, content=content)
 
     try:
         if target is None:
             verified = _check_with_own_anchors(check_with, has_saved_anchor=bool(trusted))
+        elif is_live(target):
+            verified = check_with(NodeProver(target, token, genesis))
         else:
             with open_ledger(target, token, genesis=genesis) as ledger:
                 verified = check_with(ledger)
@@ -230,7 +236,10 @@ def _reject(file: Path, error: LedgerError, output: Output) -> NoReturn:
 
 
 def _find_voter_chain(
-    data: bytes, genesis: GenesisFile, ledger: LedgerSource | None, store: TrustedCheckpointStore
+    data: bytes,
+    genesis: GenesisFile,
+    ledger: LedgerSource | NodeProver | None,
+    store: TrustedCheckpointStore,
 ) -> bytes | None:
     """Return the chain of `ledger`, or else the saved chain of the ledger that a file is about."""
     for file in genesis.lineage[:-1]:
@@ -241,6 +250,8 @@ def _find_voter_chain(
             return store.load_chain(file.ledger_id)
     if ledger is None:
         return store.load_chain(genesis.ledger_id)
+    if isinstance(ledger, NodeProver):
+        return ledger.fetch_voter_chain()
     return Prover(genesis, with_derived_keys(genesis, ledger)).voters()
 
 
@@ -250,7 +261,7 @@ def check_file(
     voters: bytes | None = None,
     *,
     trusted: Sequence[Anchor] = (),
-    ledger: KeyValueReader | None = None,
+    ledger: TreeOpener | None = None,
     content: ContentReader | None = None,
 ) -> VerifiedFile:
     """Verify a proof or evidence file and return what it proves. Arguments as in `check_proof`.

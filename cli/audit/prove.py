@@ -1,22 +1,23 @@
 """`concordat audit prove`: create stand-alone proof files."""
 
 import re
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
 import click
-from msgspec.structs import replace
 
-from audit.leaves import read_ledger_id
-from audit.mirror.reader import read_mirror_genesis
-from audit.proofs.build import Prover
-from audit.proofs.format import BundleOpenings, BundleStatement, ReceiptStatement, parse_proof
-from audit.sources.loader import check_ledger, is_live
-from audit.sources.mirror_source import MirrorSource, read_status
-from audit.sources.replayed_source import with_derived_keys
-from cli.audit.target import open_target
+from audit.proofs.format import BundleStatement
+from audit.sources.loader import is_live
+from cli.audit.bundle_parts import (
+    add_parts,
+    fetch_bundle,
+    fetch_if_provider,
+    get_receipt_record,
+    parse_bundle,
+)
+from cli.audit.node_prover import NodeCannotProve, NodeProver
+from cli.audit.store_prover import StoreProver, open_store_prover
 from cli.client import (
     Client,
     ReasonOption,
@@ -32,13 +33,10 @@ from cli.proof_files import (
     require_genesis,
     write_new_file,
 )
-from cli.trust_anchor import confirm_source
 from common.click_help import CommandWithLists
-from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
-from contracts.request_signatures import RequestSignature
-from ledger.records import parse_leaf
+from common.id_prefix import PREFIX_LENGTH_MIN, normalize_id
+from contracts.exchanges import parse_item
 from ledger.signatures import self_test
-from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 
 KINDS = {
@@ -100,17 +98,16 @@ def prove(
 ) -> None:
     """Write an evidence bundle, or a proof of one statement, about the ledger in TARGET.
 
-    TARGET is a mirror, which has its own genesis, or a stopped node's data directory. It can also
-    be an export or a node's URL, by default the context's; the ledger is then replayed first. The
-    proof refers to the newest certificate. `audit check` verifies it, except for `consistency`
-    (RFC 9162 §2.1.4), which is for other transparency-log tools.
+    TARGET is a node's URL, by default the context's, a mirror, which has its own genesis, or a
+    stopped node's data directory. It can also be an export, which is replayed first. The proof
+    refers to the newest certificate, and is verified before it is saved. `audit check` verifies it
+    offline, except for `consistency` (RFC 9162 §2.1.4), which is for other transparency-log tools.
 
     A bundle discloses no personal data unless you pass --openings-from, with an auditor token of
     the consumer's node. That node logs the disclosure on the ledger.
 
-    To prove that the consumer asked, name the provider's node as TARGET or in --openings-from. For
-    a bundle from a running node, the command first waits three seconds, in case the exchange has
-    yet to be acknowledged.
+    To prove that the consumer asked, name the provider's node as TARGET or in --openings-from. If
+    the exchange has yet to be acknowledged, a running node waits for that for up to three seconds.
 
     If several receipts have the exchange ID, the command writes a numbered file for each, such as
     bundle-1.json, and exits with 1.
@@ -120,7 +117,6 @@ def prove(
     concordat audit prove grant $GRANT https://node.example:8400 \\
         --token @auditor.token --genesis genesis.json -o grant.json
     """
-    argument_names, _ = KINDS[kind]
     arguments, target = _split_target(kind, arguments)
     if party_urls and kind != "bundle":
         raise click.UsageError("--openings-from applies only to a bundle")
@@ -128,29 +124,29 @@ def prove(
     parties = _connect_parties(party_urls, target, token)
     self_test()
     genesis = None if genesis_path is None else read_genesis(genesis_path)
-    if kind == "bundle" and is_live(target):
-        time.sleep(ACKNOWLEDGEMENT_WAIT_S)
-    with open_target(target, token, genesis) as source:
-        if genesis is None and isinstance(source, MirrorSource):
-            genesis = read_mirror_genesis(Path(target), read_status(Path(target)).ledger_id)
-        if genesis is None:
-            genesis = require_genesis(None)
-            check_ledger(target, read_ledger_id(source), genesis)
-        store = with_derived_keys(genesis, source)
-        prover = Prover(genesis, store)
-        confirm_source(target, genesis, prover.voters())
-        values = list(_parse_arguments(store, argument_names, arguments))
+    values = list(_parse_arguments(KINDS[kind][0], arguments))
+
+    def make_proofs(prover: NodeProver | StoreProver) -> tuple[list[bytes], tuple[int, int]]:
         if kind == "bundle":
-            receipts = prover.find_receipts(values[0])
-            supplied = [_fetch_bundle(party, values[0], reason) for party in parties]
-            if is_live(target) and not any(each.request_signature for each in supplied):
-                supplied += _fetch_if_provider(connect(target, token), values[0], receipts)
-            proofs = _prove_bundles(prover, values[0], receipts, supplied)
+            node = connect(target, token) if is_live(target) else None
+            files = _prove_bundles(prover, values[0], parties, node, reason)
         elif kind == "receipt":
-            proofs = [prover.prove_receipt(each) for each in prover.find_receipts(values[0])]
+            files = [file.encode() for file in prover.prove_exchange("receipt", values[0]).files]
         else:
-            proofs = [getattr(prover, kind.replace("-", "_"))(*values)]
-        height, time_ms = prover.certificate.height, prover.time_ms
+            files = [prover.prove(kind, *values)]
+        return files, prover.as_of
+
+    proofs: list[bytes] = []
+    if is_live(target):
+        try:
+            proofs, (height, time_ms) = make_proofs(
+                NodeProver(target, token, genesis or require_genesis(None))
+            )
+        except NodeCannotProve as error:
+            error_console.print(f"warning: {error}, so the whole ledger is replayed")
+    if not proofs:
+        with open_store_prover(target, token, genesis, kind=kind) as prover:
+            proofs, (height, time_ms) = make_proofs(prover)
     if len(proofs) > 1:
         _report_repeated_id(path, proofs)
     [data] = proofs
@@ -182,26 +178,29 @@ def _connect_parties(party_urls: Sequence[str], target: str, token: str | None) 
 
 
 def _prove_bundles(
-    prover: Prover,
-    exchange_id: bytes,
-    receipts: Sequence[ReceiptStatement],
-    supplied: Sequence[BundleStatement],
+    prover: NodeProver | StoreProver,
+    prefix: str,
+    parties: Sequence[Client],
+    node: Client | None,
+    reason: str,
 ) -> list[bytes]:
     """Return a bundle for each receipt, first those for which the parties supplied a part."""
+    found = prover.prove_exchange("bundle", prefix, wait_s=ACKNOWLEDGEMENT_WAIT_S)
+    files = [file.encode() for file in found.files]
+    bundles = list(map(parse_bundle, files))
+    exchange_id = parse_item(bundles[0].receipt.item).exchange_id
+    supplied = [fetch_bundle(party, exchange_id, reason) for party in parties]
+    if node is not None and not any(each.request_signature for each in supplied):
+        supplied += fetch_if_provider(node, exchange_id, bundles)
     by_record: dict[bytes, list[BundleStatement]] = {}
     for bundle in supplied:
-        by_record.setdefault(parse_leaf(bundle.receipt.record.leaf).record_id, []).append(bundle)
-    proofs = []
-    for record_id, bundles in by_record.items():
-        openings = signature = None
-        for bundle in bundles:
-            if bundle.openings != BundleOpenings():
-                openings = bundle.openings
-            if part := bundle.request_signature:
-                signature = RequestSignature(part.created_ms, part.digest, part.key, part.signature)
-        proofs.append(prover.bundle(exchange_id, record_id, openings, signature=signature))
-    others = [each for each in receipts if parse_leaf(each.record.leaf).record_id not in by_record]
-    return proofs + [prover.prove_bundle(each) for each in others]
+        by_record.setdefault(get_receipt_record(bundle).record_id, []).append(bundle)
+    completed = [add_parts(prover, exchange_id, *each) for each in by_record.items()]
+    return completed + [
+        file
+        for file, bundle in zip(files, bundles, strict=True)
+        if get_receipt_record(bundle).record_id not in by_record
+    ]
 
 
 def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
@@ -220,53 +219,15 @@ def _report_repeated_id(path: Path, proofs: Sequence[bytes]) -> NoReturn:
     )
 
 
-def _fetch_if_provider(
-    node: Client, exchange_id: bytes, receipts: Sequence[ReceiptStatement]
-) -> list[BundleStatement]:
-    """Fetch the bundle with the consumer's signature, if this is the provider's node."""
-    providers = {parse_leaf(each.record.leaf).header.department for each in receipts}
-    try:
-        if providers == {node.get("/v1/whoami")["department"]}:
-            # A department is both parties when its portal reads its own access log.
-            return [replace(_fetch_bundle(node, exchange_id, ""), openings=BundleOpenings())]
-    except CommandError as error:
-        error_console.print(f"warning: the bundle lacks the consumer's signature: {error.message}")
-    return []
-
-
-def _fetch_bundle(node: Client, exchange_id: bytes, reason: str) -> BundleStatement:
-    """Return the bundle from a party's node, without verifying it."""
-    path = f"/v1/exchanges/{exchange_id.hex()}/bundle"
-    bundle = parse_proof(node.request("GET", path, parameters={"reason": reason}).content).statement
-    if not isinstance(bundle, BundleStatement):
-        raise CommandError(f"{node.url} did not return an evidence bundle", "Check the URL.")
-    return bundle
-
-
-def _parse_arguments(
-    source: KeyValueReader, argument_names: Sequence[str], texts: Sequence[str]
-) -> Iterator[Any]:
+def _parse_arguments(argument_names: Sequence[str], texts: Sequence[str]) -> Iterator[Any]:
     """Parse a proof kind's arguments according to their names in `KINDS`."""
     for name, text in zip(argument_names, texts, strict=True):
-        if name.endswith("_ID"):
-            yield _resolve_id(source, normalize_id(text), kind=name.removesuffix("_ID").lower())
-        else:
+        if not name.endswith("_ID"):
             yield click.IntRange(min=1)(text)
-
-
-def _resolve_id(source: KeyValueReader, text: str, *, kind: str) -> bytes:
-    """Expand an id prefix that matches exactly one id. A full id is not looked up."""
-    if not re.fullmatch(rf"[0-9a-fA-F]{{{PREFIX_LENGTH_MIN},64}}", text):
-        raise CommandError(
-            f"{text} is not an id",
-            f"Specify 64 hexadecimal digits, or a prefix of at least {PREFIX_LENGTH_MIN}.",
-        )
-    matches = [text] if len(text) == 64 else find_ids(source, text.lower(), kind=kind)
-    if len(matches) != 1:
-        if matches:
-            raise CommandError(f"more than one {kind} matches {text}", "Specify the full id.")
-        raise CommandError(
-            f"no {kind} matches {text}",
-            f"Check that this is the id of the {kind}, and that the ledger's copy is up to date.",
-        )
-    return bytes.fromhex(matches[0])
+        elif re.fullmatch(rf"[0-9a-f]{{{PREFIX_LENGTH_MIN},64}}", prefix := normalize_id(text)):
+            yield prefix
+        else:
+            raise CommandError(
+                f"{prefix} is not an id",
+                f"Specify 64 hexadecimal digits, or a prefix of at least {PREFIX_LENGTH_MIN}.",
+            )

@@ -1,9 +1,10 @@
 """Helpers for building proofs from a running node's ledger."""
 
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from audit.proofs.build import Prover
+from audit.proofs.build import NOT_INDEXED, IndexedLeaves, Prover
 from contracts.state_machine import parse_tip
 from ledger.checkpoints import Certificate
 from ledger.store_keys import TIP_MARK, KeyValueReader
@@ -50,7 +51,12 @@ class CertifiedSnapshot:
         self._stack.close()
 
 
-def create_prover(node: Node, source: KeyValueReader, certificate: Certificate | None) -> Prover:
+def create_prover(
+    node: Node,
+    source: KeyValueReader,
+    certificate: Certificate | None,
+    find_indexed: Callable[[bytes], IndexedLeaves] = lambda _: NOT_INDEXED,
+) -> Prover:
     """Create a prover that does not replay the ledger and uses the node's caches."""
     return Prover(
         node.genesis,
@@ -59,4 +65,5 @@ def create_prover(node: Node, source: KeyValueReader, certificate: Certificate |
         include_departments=False,
         roots=node.tile_roots,
         state_pages=node.state_pages,
+        find_indexed=find_indexed,
     )

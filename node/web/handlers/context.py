@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from audit.sources.exchange_index import ExchangeIndex
 from common.statistics.anomalies import Alert
 from node.config import Config
 from node.gateway.exchange.admission import AdmissionController
@@ -51,6 +52,7 @@ class SharedComponents:
     health: Health
     witness_client: WitnessClient
     usage_stats: UsageStats | None
+    exchange_index: ExchangeIndex
     reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     reload_sources: Callable[[DepartmentContext], Awaitable[None]] | None = None
 

@@ -4,11 +4,15 @@ import asyncio
 from collections.abc import Callable
 from contextlib import aclosing
 
-from audit.proofs.build import Prover
+from anyio import CapacityLimiter
+from anyio.to_thread import run_sync
+
+from audit.proofs.build import AmbiguousPrefix, Prover, Unprovable
 from ledger.checkpoints import Certificate
+from ledger.store_keys import KeyValueReader
 from node.gateway.exchange.vault.entries import ProviderEntry
 from node.replication.runtime.node import Node
-from node.replication.runtime.prover import CertifiedSnapshot, create_prover
+from node.replication.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
@@ -17,7 +21,7 @@ from node.web.handlers.scope import get_visible_grant
 from node.web.tokens import Token
 
 BUNDLE_LEAVES_MAX = 10_000
-"""How many leaves after a receipt the node searches for the other parts of its bundle."""
+"""How many leaves the node reads in search of the other parts of a party's bundle."""
 
 RECEIPT_LEAVES_MAX = 200_000
 """How many leaves the node searches for a receipt that it has submitted.
@@ -25,9 +29,6 @@ RECEIPT_LEAVES_MAX = 200_000
 The search normally ends in the next block. The limit is high so that a consumer cannot put the
 receipt out of reach by flooding the ledger.
 """
-
-ProofBuilder = Callable[[Prover], bytes]
-
 
 CERTIFICATE_TIMEOUT_S = 2.0
 """Timeout for the latest block's certificate, in seconds."""
@@ -60,18 +61,40 @@ async def wait_until_certified(node: Node) -> None:
         ) from None
 
 
-def prove_from_tree(department: DepartmentContext, build: ProofBuilder) -> bytes:
+def prove_from_tree[Result](
+    department: DepartmentContext, build: Callable[[Prover], Result]
+) -> Result:
     """Build a proof that needs only leaves, against the latest certificate. Blocks."""
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
-        return build(create_prover(department.node, view.reader, certificate))
+        return build(_create_prover(department, view.reader, certificate))
 
 
-def prove_from_state(department: DepartmentContext, build: ProofBuilder) -> bytes:
+def prove_from_state[Result](
+    department: DepartmentContext, build: Callable[[Prover], Result]
+) -> Result:
     """Build a state proof. Blocks. Raises NotCertified unless the latest block is certified."""
     state = CertifiedSnapshot(department.node)
     with state as reader:
-        return build(create_prover(department.node, reader, state.certificate))
+        return build(_create_prover(department, reader, state.certificate))
+
+
+def _create_prover(
+    department: DepartmentContext, reader: KeyValueReader, certificate: Certificate | None
+) -> Prover:
+    find_indexed = department.shared.exchange_index.find
+    return create_prover(department.node, reader, certificate, find_indexed)
+
+
+async def run_prover[Result](build: Callable[[], Result], limiter: CapacityLimiter) -> Result:
+    """Build a proof in a worker thread, and convert its errors to problems."""
+    try:
+        return await run_sync(build, limiter=limiter)
+    except NotCertified as error:
+        raise Problem("busy", str(error), retry_after_ms=1_000) from None
+    except Unprovable as error:
+        kind = "invalid-request" if isinstance(error, AmbiguousPrefix) else "not-found"
+        raise Problem(kind, f"{error}: {error.remedy}") from None
 
 
 def find_receipt_record(

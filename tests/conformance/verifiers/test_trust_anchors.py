@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
+from audit.proofs.consistency import open_tree
 from audit.proofs.format import InvalidProof
 from audit.proofs.trust import UnconfirmedProof
 from audit.proofs.verify import check_proof
@@ -170,7 +172,9 @@ def test_successor_genesis_confirms_only_prefixes_of_old_ledger() -> None:
     for name in ("old proof", "forged proof"):
         with pytest.raises(UnconfirmedProof):
             check_proof(attack.files[name], genesis)
-    check_proof(attack.files["old proof"], genesis, ledger=attack.current)
+    check_proof(attack.files["old proof"], genesis, ledger=partial(open_tree, attack.current))
     check_proof(attack.files["old proof"], genesis, attack.files["chain for old proof"])
     with pytest.raises(InvalidProof, match="not in the ledger's history"):
-        check_proof(attack.files["forged proof"], genesis, ledger=attack.current)
+        check_proof(
+            attack.files["forged proof"], genesis, ledger=partial(open_tree, attack.current)
+        )

@@ -1,30 +1,34 @@
 """Routes that return proof files, identical to those that `concordat audit prove` writes.
 
 To verify one, an application needs to trust only the genesis file. The node builds one proof at a
-time, in a worker thread.
+time, in a worker thread. Those that only auditors get can be large, so they have a thread of their
+own.
 """
 
 from collections.abc import Callable
 from typing import Annotated
 
+import msgspec
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, Query, Request, Response
+from fastapi import APIRouter, Path, Query, Request, Response
 
-from audit.proofs.build import Prover, Unprovable
+from audit.proofs.build import ExchangeKind, Prover
 from audit.proofs.format import BundleOpenings
+from common.id_prefix import PREFIX_LENGTH_MIN
 from contracts.request_signatures import RequestSignature
-from node.replication.runtime.prover import NotCertified
+from node.web.handlers import exchange_proofs
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import (
     BUNDLE_LEAVES_MAX,
     prove_from_state,
     prove_from_tree,
+    run_prover,
     wait_until_certified,
 )
 from node.web.handlers.schemas.sharing import Hex32
-from node.web.handlers.scope import check_record_visible, get_visible_grant
+from node.web.handlers.scope import check_record_visible, check_unscoped, get_visible_grant
 from node.web.http.authorization import (
+    Auditor,
     DepartmentDep,
     GrantPath,
     ReaderOrApp,
@@ -35,6 +39,8 @@ from node.web.http.openapi_bodies import BYTES_TYPE, produces
 from node.web.http.routing import StrictRoute
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
+
+WAIT_MS_MAX = 10_000
 
 
 @router.get("/records/{record_id}/proof", **produces(BYTES_TYPE))
@@ -71,6 +77,53 @@ async def prove_grant(
     return await _proof_response(
         request, lambda: prove_from_state(department, lambda prover: prover.grant(grant))
     )
+
+
+@router.get("/grants/{grant_id}/receipts-proof", **produces(BYTES_TYPE))
+async def prove_grant_receipts(
+    department: DepartmentDep, request: Request, token: Auditor, grant_id: GrantPath
+) -> Response:
+    """Get the proof file of all receipts under a grant."""
+    check_unscoped(token)
+    grant = bytes.fromhex(grant_id)
+    await wait_until_certified(department.node)
+    data = await run_prover(
+        lambda: prove_from_state(department, lambda prover: prover.receipts(grant)),
+        request.app.state.audit_proof_limiter,
+    )
+    return Response(data, media_type=BYTES_TYPE)
+
+
+@router.get("/exchanges/{exchange_id}/proofs", **produces(BYTES_TYPE))
+async def prove_exchange(
+    department: DepartmentDep,
+    request: Request,
+    token: Auditor,
+    exchange_id: Annotated[str, Path(pattern=f"^[0-9a-f]{{{PREFIX_LENGTH_MIN},64}}$")],
+    kind: Annotated[ExchangeKind, Query(description="what each file proves")] = "bundle",
+    record_id: Annotated[Hex32 | None, Query(description="only receipts in this record")] = None,
+    request_key: Annotated[Hex32 | None, Query(description="also prove this key's state")] = None,
+    wait_ms: Annotated[
+        int, Query(ge=0, le=WAIT_MS_MAX, description="how long to wait for an acknowledgement")
+    ] = 0,
+) -> Response:
+    """Get the evidence bundle or the receipt proof of any department's exchange.
+
+    The ID may be abbreviated. The response is a JSON object. Its `files` has a proof file, as a
+    string, for each receipt with this ID; honest providers write only one. A bundle has no
+    openings. With `key_state`, the caller can add the consumer's signature on the request to it.
+    """
+    proofs = await exchange_proofs.prove_exchange(
+        department,
+        token,
+        kind,
+        exchange_id,
+        limiter=request.app.state.audit_proof_limiter,
+        record_id=None if record_id is None else bytes.fromhex(record_id),
+        request_key=None if request_key is None else bytes.fromhex(request_key),
+        wait_ms=wait_ms,
+    )
+    return Response(msgspec.json.encode(proofs), media_type=BYTES_TYPE)
 
 
 @router.get("/ledger/voters", **produces(BYTES_TYPE))
@@ -112,11 +165,5 @@ async def build_bundle_response(
 
 
 async def _proof_response(request: Request, build: Callable[[], bytes]) -> Response:
-    """Build a proof file in the proof thread, and convert its errors to problems."""
-    try:
-        data = await run_sync(build, limiter=request.app.state.proof_limiter)
-    except NotCertified as error:
-        raise Problem("busy", str(error), retry_after_ms=1_000) from None
-    except Unprovable as error:
-        raise Problem("not-found", f"{error}: {error.remedy}") from None
+    data = await run_prover(build, request.app.state.proof_limiter)
     return Response(data, media_type=BYTES_TYPE)
