@@ -39,11 +39,18 @@ COMBINING_MARKS_MAX = 30
 DECEPTIVE_CHARACTER = re.compile("[\u202a-\u202e\u2066-\u2069\U000e0000-\U000e007f]")
 """Matches bidirectional embeddings, overrides and isolates, and tag characters."""
 
+READ_BYTES_MAX = 256 * 1024 * 1024
+"""Maximum size of a file that is read: the largest proof, saved with CRLF in UTF-16."""
+
 
 def read_file(file: File) -> bytes:
     """Return a file's exact content. Raises ConcordatError if it cannot be read."""
     try:
-        return file if isinstance(file, bytes) else Path(file).read_bytes()
+        if isinstance(file, bytes):
+            return file
+        if Path(file).stat().st_size > READ_BYTES_MAX:
+            raise ValueError(f"it exceeds the limit of {READ_BYTES_MAX} bytes")
+        return Path(file).read_bytes()
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise ConcordatError(
@@ -367,6 +374,9 @@ def from_base64(value: Any) -> bytes:
         raise InvalidProof("a value is not base64") from None
 
 
+JSON_VALUES_MAX = 300_000
+"""Maximum number of JSON values in a file. Tiny ones would cost far more than their size."""
+
 GENESIS_FILE_VERSION = 5
 """The format version of genesis files. All other files have version 1."""
 
@@ -385,6 +395,9 @@ def parse_json(data: bytes, *, bytes_max: int) -> Any:
     """Parse JSON, canonical or not, and reject files with another format version."""
     if len(data) > bytes_max:
         raise InvalidProof(f"{len(data)} bytes exceed the limit of {bytes_max}")
+    # Every value but the outermost follows one of these. They are rare within strings.
+    if sum(map(data.count, b",[{")) > JSON_VALUES_MAX:
+        raise InvalidProof(f"the file exceeds the limit of {JSON_VALUES_MAX} JSON values")
     try:
         value = json.loads(data.decode("utf-8"))
     except ValueError, RecursionError:
