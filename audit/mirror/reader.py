@@ -21,9 +21,10 @@ from audit.verify.certificates import VoterHistory
 from audit.verify.resume import read_progress
 from audit.verify.verifier import LedgerSource
 from common.paths import path_exists
+from common.safe_open import UnsafeFile, read_regular_file
 from ledger.anchors import Anchor
 from ledger.errors import LedgerError, NewerVersion
-from ledger.genesis import GenesisFile, parse_genesis_file
+from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
 from ledger.store_keys import state_key
 
 
@@ -115,10 +116,12 @@ def read_voter_history(ledger: LedgerSource) -> VoterHistory:
 def read_mirror_genesis(path: Path, ledger_id: bytes) -> GenesisFile:
     """Read a mirror's genesis file, which must be that of `ledger_id`. Raises MirrorError."""
     try:
-        genesis = parse_genesis_file((path / "genesis.json").read_bytes())
+        genesis = parse_genesis_file(
+            read_regular_file((path / "genesis.json").resolve(), GENESIS_FILE_BYTES_MAX)
+        )
     except NewerVersion as error:
         raise MirrorError(f"the mirror in {path} cannot be used: {error}", error.remedy) from None
-    except (FileNotFoundError, LedgerError) as error:
+    except (FileNotFoundError, UnsafeFile, LedgerError) as error:
         raise MirrorDamaged(path, f"genesis.json cannot be read: {error}") from None
     if genesis.ledger_id != ledger_id:
         raise MirrorDamaged(path, "genesis.json belongs to another ledger")

@@ -11,6 +11,7 @@ A later version can add members and kinds of statement. It never changes `ProofE
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
@@ -27,6 +28,12 @@ from ledger.unknown_fields import UnknownFields
 
 PROOF_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a proof file."""
+
+JSON_VALUES_MAX = 300_000
+"""Maximum number of JSON values in a file. The largest proof of all receipts has about 220,000.
+
+Each value becomes an object in memory, so a file of tiny ones would cost far more than its size.
+"""
 
 PATH_HASHES_MAX = 63
 """Maximum number of hashes in an inclusion proof: the depth of a tree with 2⁶³ leaves."""
@@ -498,35 +505,51 @@ class ProofEnvelope:
     """What any version can verify in a proof file of any version.
 
     Attributes:
-        parts: The records, block headers and state values anywhere in the statement.
+        parts: The records, block headers and state values anywhere in the statement. They are
+            parsed on demand, which raises InvalidProof if one is malformed.
     """
 
     ledger_id: str
     certificate: CertificatePart
     block: BlockPart
-    parts: tuple[RecordPart | BlockPart | StatePart, ...]
+    parts: Iterator[RecordPart | BlockPart | StatePart]
 
 
 def parse_envelope(data: bytes) -> ProofEnvelope:
     """Parse a proof file, and ignore everything that a later version may change.
 
     Raises:
-        InvalidProof: The envelope or one of the parts is malformed.
+        InvalidProof: The envelope is malformed.
     """
-    try:
+    check_json_size(data, what="proof file", bytes_max=PROOF_BYTES_MAX)
+    with _reporting_malformed_proof():
         content = msgspec.json.decode(data, type=dict[str, Any])
         return ProofEnvelope(
             ledger_id=_convert_known(content.get("ledger_id"), HexId),
             certificate=_convert_known(content.get("certificate"), CertificatePart),
             block=_convert_known(content.get("block"), BlockPart),
-            parts=tuple(_find_parts(content.get("statement"))),
+            parts=_iter_parts(content.get("statement")),
         )
+
+
+@contextmanager
+def _reporting_malformed_proof() -> Iterator[None]:
+    try:
+        yield
     except DECODE_ERRORS as error:
         raise InvalidProof("proof file", str(error)) from None
 
 
+_get_type_info = cache(type_info)
+
+
 def _convert_known(value: Any, value_type: Any) -> Any:
-    return msgspec.convert(UnknownFields(value, type_info(value_type)).known, value_type)
+    return msgspec.convert(UnknownFields(value, _get_type_info(value_type)).known, value_type)
+
+
+def _iter_parts(statement: Any) -> Iterator[RecordPart | BlockPart | StatePart]:
+    with _reporting_malformed_proof():
+        yield from _find_parts(statement)
 
 
 def _find_parts(value: Any) -> Iterator[RecordPart | BlockPart | StatePart]:
@@ -541,6 +564,15 @@ def _find_parts(value: Any) -> Iterator[RecordPart | BlockPart | StatePart]:
             yield from _find_parts(item)
 
 
+def check_json_size(data: bytes, *, what: str, bytes_max: int) -> None:
+    """Raise InvalidProof, without parsing, if JSON exceeds `bytes_max` or `JSON_VALUES_MAX`."""
+    if len(data) > bytes_max:
+        raise InvalidProof(what, f"{len(data)} bytes, at most {bytes_max} are allowed")
+    # Every value but the outermost follows one of these. They are rare within strings.
+    if sum(map(data.count, b",[{")) > JSON_VALUES_MAX:
+        raise InvalidProof(what, f"it has more than {JSON_VALUES_MAX} JSON values, the limit")
+
+
 def decode_canonical_json[File: JsonObject](
     data: bytes, file_type: type[File], *, what: str, bytes_max: int
 ) -> File:
@@ -550,12 +582,11 @@ def decode_canonical_json[File: JsonObject](
         what: What to call the file in error messages.
 
     Raises:
-        InvalidProof: The file is longer than `bytes_max`, malformed or not canonical.
+        InvalidProof: The file fails `check_json_size`, is malformed or not canonical.
         NewerFormatVersion: It has something that a later version may have added. If that is only
             members, the error's `known` is the rest of the file.
     """
-    if len(data) > bytes_max:
-        raise InvalidProof(what, f"{len(data)} bytes, at most {bytes_max} are allowed")
+    check_json_size(data, what=what, bytes_max=bytes_max)
     remedy = "The file was corrupted in transit or written by other software. Request it again."
     try:
         # Without the final line feed, a file that ends inside a string is reported as truncated.

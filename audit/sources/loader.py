@@ -13,6 +13,7 @@ from pathlib import Path
 from stat import S_ISDIR
 
 from audit.leaves import read_ledger_id
+from audit.proofs.format import InvalidProof, check_json_size
 from audit.proofs.trust import CHAIN_BYTES_MAX
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
@@ -21,6 +22,7 @@ from audit.sources.mirror_source import STATUS_FILE, open_mirror_source
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
 from common.paths import is_directory, is_regular_file
+from common.safe_open import read_regular_file
 from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
     Checkpoint,
@@ -32,6 +34,9 @@ from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.notes import parse_note
 from ledger.text_files import decode_text, normalize_text
+
+CONFIG_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum size of the `node.toml` in a copy of a node's directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +119,7 @@ def _find_data_directory(node_directory: Path) -> Path:
     """Return the directory in the setting `node.data`. Raises SourceUnreadable."""
     config, remedy = node_directory / "node.toml", "Specify the data directory itself."
     try:
-        settings = tomllib.loads(decode_text(config.read_bytes()))
+        settings = tomllib.loads(decode_text(read_regular_file(config.resolve(), CONFIG_BYTES_MAX)))
         data = Path(node_directory, settings.get("node", {}).get("data", "data"))
         is_inside = data.resolve().is_relative_to(node_directory.resolve())
     except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:
@@ -138,9 +143,13 @@ def read_checkpoint(path: Path) -> CheckpointFile:
     """Read a checkpoint file. Raises SourceUnreadable if it is missing or in no known format."""
     try:
         with path.open("rb") as file:  # not `read_text_file`, because a certificate is binary
-            data = file.read(CHAIN_BYTES_MAX)  # a trusted checkpoint may include a voter chain
+            data = file.read(CHAIN_BYTES_MAX + 1)  # a trusted checkpoint may include a voter chain
     except OSError as error:
         raise SourceUnreadable(f"{path} cannot be read: {error.strerror}") from None
+    try:
+        check_json_size(data, what="checkpoint file", bytes_max=CHAIN_BYTES_MAX)
+    except InvalidProof as error:
+        raise SourceUnreadable(f"{path}: {error}", "Check that this is the right file.") from None
     try:
         return CheckpointFile(*from_note(parse_note(normalize_text(data))))
     except Malformed:
@@ -154,7 +163,7 @@ def read_checkpoint(path: Path) -> CheckpointFile:
         return CheckpointFile(
             parse_trusted_checkpoint(bytes.fromhex(path.stem), json.loads(data)), ()
         )
-    except ValueError, KeyError, TypeError:
+    except ValueError, KeyError, TypeError, RecursionError:
         raise SourceUnreadable(
             f"{path} is not a signed note, a certificate or a trusted checkpoint file"
         ) from None

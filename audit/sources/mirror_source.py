@@ -13,6 +13,7 @@ import msgspec
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import SourceUnreadable
 from common.paths import is_directory
+from common.safe_open import UnsafeFile, read_regular_file
 from ledger.checkpoints import Checkpoint
 from ledger.errors import check_version
 
@@ -20,6 +21,7 @@ DEFAULT_MIRROR = "audit-mirror"
 MIRROR_VARIABLE = "CONCORDAT_MIRROR"
 
 STATUS_FILE = "mirror.json"
+STATUS_BYTES_MAX = 1024 * 1024
 
 VERSION = 1
 """The version of the status file and of the ledger store."""
@@ -92,7 +94,7 @@ class MirrorStatus(msgspec.Struct, frozen=True):
 def read_status(path: Path) -> MirrorStatus:
     """Read the status of the mirror in `path`. Raises MirrorError."""
     try:
-        data = (path / STATUS_FILE).read_bytes()
+        data = read_regular_file((path / STATUS_FILE).resolve(), STATUS_BYTES_MAX)
         content = msgspec.json.decode(data, type=dict[str, Any])
         check_version(f"the mirror in {path}", content.get("version", 0), VERSION, MirrorError)
         status = msgspec.convert(content["status"], MirrorStatus)
@@ -107,7 +109,9 @@ def read_status(path: Path) -> MirrorStatus:
             f"there is no mirror in {path}",
             "Create one with `concordat audit sync SOURCE --genesis FILE`, or specify --mirror.",
         ) from None
-    except ValueError, KeyError, TypeError, msgspec.MsgspecError:
+    except UnsafeFile as error:
+        raise MirrorDamaged(path, f"{STATUS_FILE} cannot be read: {error.strerror}") from None
+    except ValueError, KeyError, TypeError, RecursionError, msgspec.MsgspecError:
         raise MirrorDamaged(path, f"{STATUS_FILE} is malformed") from None
     if status.to_json() != data:
         raise MirrorDamaged(path, f"{STATUS_FILE} does not match its checksum")

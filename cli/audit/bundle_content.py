@@ -18,6 +18,12 @@ from contracts.exchanges import ROWS_MEDIA_TYPE
 from contracts.services import parse_call
 from ledger.errors import Malformed
 
+ROWS_BYTES_MAX = 128 * 1024 * 1024
+"""Maximum size of a query's result as JSON. By default, a provider releases at most 16 MiB."""
+
+ROWS_ARRAYS_MAX = 2_000_000
+"""Maximum number of rows in it, counting any array or object. The default is 10,000 rows."""
+
 
 def read_content(path: Path, media_type: str) -> Iterator[bytes]:
     """Yield a file's chunks. For rows, it must be a JSON object of only `fields` and `rows`."""
@@ -25,9 +31,17 @@ def read_content(path: Path, media_type: str) -> Iterator[bytes]:
         with path.open("rb") as file:
             yield from iter(lambda: file.read(concordat_client.downloads.FILE_CHUNK_BYTES), b"")
         return
+    with path.open("rb") as file:
+        data = file.read(ROWS_BYTES_MAX + 1)
+    if len(data) > ROWS_BYTES_MAX or sum(map(data.count, b"[{")) > ROWS_ARRAYS_MAX:
+        raise CommandError(
+            f"{path} exceeds {ROWS_BYTES_MAX} bytes or {ROWS_ARRAYS_MAX} rows, the limits for a "
+            "query's result",
+            "Pass the `fields` and `rows` of this exchange only.",
+        )
     with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
         # Anything else yields nothing, and does not match.
-        result = json.loads(path.read_bytes(), object_pairs_hook=_parse_result)
+        result = json.loads(data, object_pairs_hook=_parse_result)
         yield from concordat_client.commitments.encode_rows(result["fields"], result["rows"])
 
 
