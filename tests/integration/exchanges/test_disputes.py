@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+from functools import partial
 from pathlib import Path
 from typing import Any, get_args
 
@@ -27,6 +28,8 @@ from ledger.signatures import Signer
 from ledger.statements import record_key_statement
 from node.admin.dev import _submit
 from node.replication.peers.rpc import RpcError
+from node.replication.runtime.prover import CertifiedSnapshot, create_prover
+from node.web.handlers.proofs import wait_until_certified
 
 pytestmark = pytest.mark.slow
 
@@ -82,6 +85,21 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
             modes.add(verdict.facts["mode"])
         assert modes == set(get_args(ReceiptMode))
 
+    async def compare_index_with_scan(app: Application) -> None:
+        node, index = app.pair.provider.node, app.pair.provider.shared.exchange_index
+        await wait_until_certified(node)
+        certified = CertifiedSnapshot(node)
+
+        def compare() -> None:
+            with certified as reader:
+                assert not index.update(reader)
+                create = partial(create_prover, node, reader, certified.certificate)
+                for receipt in app.pair.receipts():  # one has the outcome of a write
+                    indexed = create(index.find).bundle(receipt.exchange_id)
+                    assert indexed == create().bundle(receipt.exchange_id)
+
+        await asyncio.to_thread(compare)
+
     async def invent_request(app: Application) -> None:
         pair, builder = app.pair, app.pair.provider.provider._builder
         real, honest = pair.receipts()[0].exchange_id, builder._build_response
@@ -106,7 +124,9 @@ def test_provider_proves_every_denied_request_but_no_invented_one(
         assert proven == [True, True, False]
         assert [each and NAMED in each.text for each in verdicts] == [False, True, False]
 
-    run_application(tmp_path, withhold_acknowledgements, fetch_bundles, invent_request)
+    run_application(
+        tmp_path, withhold_acknowledgements, fetch_bundles, compare_index_with_scan, invent_request
+    )
 
 
 async def send(pair: Pair, signed: bytes) -> str:

@@ -318,6 +318,8 @@ def test_exchanges_and_audit(shell: Shell) -> None:
         "audit openings $URL --reason audit",
         f"audit prove grant {grant_id} $URL --genesis $GENESIS -o grant.json",
         "audit check grant.json --genesis $GENESIS --ledger $URL",
+        f"audit prove receipts {grant_id} $URL --genesis $GENESIS -o receipts.json",
+        "audit prove consistency 2 5 $URL --genesis $GENESIS -o consistency.json",
     ):
         shell.run(PROVIDER, line, role="auditor")
     provider = f"--provider $URL={shell.consortium[PROVIDER].tokens['auditor']}"

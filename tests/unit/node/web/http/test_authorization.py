@@ -59,7 +59,8 @@ ROUTES_BY_ROLES = {
         GET /v1/ledger/decisions""",
     "steward auditor": """
         GET /v1/exchanges, GET /v1/ledger/entries, GET /v1/ledger/statements,
-        GET /v1/openings""",
+        GET /v1/openings, GET /v1/exchanges/{exchange_id}/proofs,
+        GET /v1/grants/{grant_id}/receipts-proof""",
     "steward auditor dpo": "POST /v1/subject-accesses, GET /v1/processing-activities",
     "dpo": "POST /v1/consents/search, POST /v1/consents/withdraw",
     "steward delegate operator": "POST /v1/records",
