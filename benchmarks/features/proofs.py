@@ -11,7 +11,6 @@ from support.write_load import wait_for
 from benchmarks import prefill
 from benchmarks.cluster import BenchCluster
 from benchmarks.features.consortium import BYSTANDER, CONSUMER, PROVIDER, CommandCost, Consortium
-from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
 
 RUNS = 3
@@ -75,15 +74,15 @@ def measure_refusal(consortium: Consortium) -> Iterator[FeatureCost]:
 
 
 def _publish(consortium: Consortium) -> str:
-    file = Register(100).write(consortium.directory / "residents.csv")
+    file = consortium.directory / "trees.csv"
+    file.write_text("tree,height\noak,20\nash,15\n")
     consortium.add_dataset(file, subject=None)  # the receipts of `prefill` have no tags
     _, purpose, _ = prefill.GRANT_TERMS
-    return consortium.grant("residents", [SUBJECT, "name"], "lookup", purpose=purpose)
+    return consortium.grant("trees", ["tree", "height"], "lookup", purpose=purpose)
 
 
 def _look_up(consortium: Consortium) -> str:
-    where = {SUBJECT: Register(100).format_number(1)}
-    exchange_id: str = consortium.exchange("residents", {"where": where})["exchange_id"]
+    exchange_id: str = consortium.exchange("trees", {"where": {"tree": "oak"}})["exchange_id"]
     # This returns once the acknowledgement is on the ledger.
     consortium.cluster[CONSUMER].client("app").request("GET", f"/v1/exchanges/{exchange_id}/bundle")
     return exchange_id

@@ -23,6 +23,8 @@ def test_bystander_proves_without_a_replay(tmp_path: Path, monkeypatch: pytest.M
         "audit.sources.live_source.LiveSource.fetch", lambda *_: pytest.fail("it was downloaded")
     )
 
+    CliRunner().invoke(main, ["audit", "--help"])  # only the main thread can set signal handlers
+
     async def scenario(pair: Pair) -> None:
         [bystander] = pair.others
         genesis = bystander.node.genesis
