@@ -3,11 +3,8 @@
 import re
 from itertools import islice
 
-from contracts.exchanges import EXCHANGE_ID
 from contracts.state import grant_key, proposal_key, record_key_key
 from ledger import store_keys
-from ledger.attachments import parse_items
-from ledger.errors import Malformed
 from ledger.store_keys import KeyValueReader
 
 PREFIX_LENGTH_MIN = 8
@@ -40,11 +37,3 @@ def find_ids(source: KeyValueReader, hex_prefix: str, *, kind: str) -> list[str]
     first, last = (prefix + bytes.fromhex(hex_prefix + padding * digit) for digit in "0f")
     entries = source.scan(first, store_keys.prefix_end(last))
     return [key[len(prefix) :].hex() for key, _ in islice(entries, 2)]
-
-
-def list_exchange_ids(attachment: bytes) -> list[bytes]:
-    """Return the exchange id of each item in an attachment, without validating the items."""
-    try:
-        return [item[EXCHANGE_ID] for item in parse_items(attachment)]
-    except Malformed:  # a document
-        return []

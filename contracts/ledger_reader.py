@@ -7,11 +7,13 @@ therefore state how many were missing.
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
 
 from contracts.access_modes import TABLE_MODES
 from contracts.exchanges import (
+    EXCHANGE_ID,
     Acknowledgement,
     Denial,
     Item,
@@ -258,3 +260,26 @@ def was_sent_in_full(receipt: Receipt, void: Void) -> bool:
 def with_attachment(record: Record, attached: bytes) -> Record:
     """Return a copy of the record that includes its attachment."""
     return msgspec.structs.replace(record, attached=attached)
+
+
+class IndexedLeaves(NamedTuple):
+    """What an index knows about an exchange id.
+
+    Attributes:
+        leaves: The indexes of the leaves that may mention the id, ascending.
+        indexed_count: The index covers this many leaves. The others have to be scanned.
+    """
+
+    leaves: Sequence[int]
+    indexed_count: int
+
+
+NOT_INDEXED = IndexedLeaves((), 0)
+
+
+def list_exchange_ids(attachment: bytes) -> list[bytes]:
+    """Return the exchange id of each item in an attachment, without validating the items."""
+    try:
+        return [item[EXCHANGE_ID] for item in parse_items(attachment)]
+    except Malformed:  # a document
+        return []

@@ -4,7 +4,7 @@
     genesis.json     the genesis file
     ledger-N/        LevelDB: leaves, attachments, certificates and all that derives from them
     tables.duckdb    the tables of `audit.sql.tables`; tables.json says what they cover
-    exchange-index/  LevelDB: the leaves of each exchange id (`audit.sources.exchange_index`)
+    exchange-index/  LevelDB: the leaves of each exchange id (`common.exchange_index`)
     evidence/        what invalid or forked sources have served
 
 A sync verifies new blocks into a copy of the store that shares its immutable files, and commits by

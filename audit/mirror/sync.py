@@ -15,9 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from audit.evidence.forks import TruncatedLedger
+from audit.mirror.index import update_exchange_index
 from audit.mirror.reader import SourceNewer, SourceUnconfirmed, confirm_mirror, read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
-from audit.sources.exchange_index import update_exchange_index
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
 from itertools import chain, islice
-from typing import Annotated, Concatenate, Literal, NamedTuple
+from typing import Annotated, Concatenate, Literal
 
 import msgspec
 from msgspec import Meta
@@ -54,7 +54,6 @@ from audit.proofs.format import (
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.verify.replay import Replay
-from common.id_prefix import list_exchange_ids
 from contracts.consents import ConsentTerms, parse_consent
 from contracts.exchanges import (
     Acknowledgement,
@@ -65,7 +64,14 @@ from contracts.exchanges import (
     parse_item,
 )
 from contracts.grants import Grant, get_grant
-from contracts.ledger_reader import read_item, read_items_by_line, with_attachment
+from contracts.ledger_reader import (
+    NOT_INDEXED,
+    IndexedLeaves,
+    list_exchange_ids,
+    read_item,
+    read_items_by_line,
+    with_attachment,
+)
 from contracts.periods import get_provider_periods
 from contracts.registry import decode_body
 from contracts.request_signatures import RequestSignature
@@ -144,20 +150,6 @@ class Unprovable(Exception):
 class AmbiguousPrefix(Unprovable):
     """An abbreviated exchange id matches several."""
 
-
-class IndexedLeaves(NamedTuple):
-    """What an index knows about an exchange id (`audit.sources.exchange_index`).
-
-    Attributes:
-        leaves: The indexes of the leaves that may mention the id, ascending.
-        indexed_count: The index covers this many leaves. The others have to be scanned.
-    """
-
-    leaves: Sequence[int]
-    indexed_count: int
-
-
-NOT_INDEXED = IndexedLeaves((), 0)
 
 ExchangeKind = Literal["bundle", "receipt"]
 

@@ -15,13 +15,12 @@ BLOCK_CACHE_BYTES = 32 * 1024 * 1024
 class LevelDbScratchStore:
     """A scratch store in a temporary or a persistent directory. Use as a context manager."""
 
-    def __init__(self, directory: Path | None = None, *, buffer_bytes: int | None = None) -> None:
+    def __init__(self, directory: Path | None = None) -> None:
         """Open the store.
 
         Args:
             directory: The directory of a persistent store, or None for a temporary one that is
                 deleted on exit.
-            buffer_bytes: The size of the write buffer and of the cache, instead of the defaults.
 
         Raises:
             leveldb.Error: The store cannot be opened.
@@ -33,8 +32,8 @@ class LevelDbScratchStore:
                 str(self._directory),
                 paranoid_checks=self._is_persistent,
                 create_if_missing=True,
-                write_buffer_size=buffer_bytes or WRITE_BUFFER_BYTES,
-                lru_cache_size=buffer_bytes or BLOCK_CACHE_BYTES,
+                write_buffer_size=WRITE_BUFFER_BYTES,
+                lru_cache_size=BLOCK_CACHE_BYTES,
                 bloom_filter_bits=10,
             )
         except leveldb.Error:

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from audit.leaves import read_ledger_id
+from audit.mirror.index import update_exchange_index
 from audit.mirror.reader import read_mirror_genesis
-from audit.proofs.build import NOT_INDEXED, ExchangeKind, ExchangeProofs, IndexedLeaves, Prover
+from audit.proofs.build import ExchangeKind, ExchangeProofs, Prover
 from audit.proofs.verify import VerifiedProof, check_proof
-from audit.sources.exchange_index import update_exchange_index
 from audit.sources.loader import check_ledger
 from audit.sources.mirror_source import MirrorSource, lock_mirror, read_status
 from audit.sources.replayed_source import with_derived_keys
@@ -18,6 +18,7 @@ from cli.output import CommandError
 from cli.proof_files import require_genesis
 from cli.trust_anchor import confirm_source
 from common.id_prefix import find_ids
+from contracts.ledger_reader import NOT_INDEXED, IndexedLeaves
 from ledger.genesis import GenesisFile
 from ledger.store_keys import KeyValueReader
 

@@ -17,5 +17,6 @@ Start with `node`, whose class `Node` is the facade for the rest of the server. 
 - `lag_monitor`: decides whether this node is cut off from the ledger.
 - `catch_up`: whether a new node has caught up, and its progress until then.
 - `prover`: opens a certified snapshot of the store, for building proofs.
+- `exchange_indexer`: keeps the index with which proofs find an exchange by its ID.
 - `metrics`: Prometheus counters and histograms.
 """

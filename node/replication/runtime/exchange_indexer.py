@@ -6,8 +6,8 @@ from contextlib import closing
 
 import structlog
 
-from audit.sources.exchange_index import DIRECTORY, ExchangeIndex
 from common import leveldb
+from common.exchange_index import DIRECTORY, ExchangeIndex
 from node.replication.runtime.lifecycle import Lifecycle
 from node.replication.runtime.node import Node
 from node.system.threads import in_thread

@@ -4,7 +4,8 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from audit.proofs.build import NOT_INDEXED, IndexedLeaves, Prover
+from audit.proofs.build import Prover
+from contracts.ledger_reader import NOT_INDEXED, IndexedLeaves
 from contracts.state_machine import parse_tip
 from ledger.checkpoints import Certificate
 from ledger.store_keys import TIP_MARK, KeyValueReader

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from audit.sources.exchange_index import ExchangeIndex
+from common.exchange_index import ExchangeIndex
 from common.statistics.anomalies import Alert
 from node.config import Config
 from node.gateway.exchange.admission import AdmissionController

@@ -9,8 +9,8 @@ from anyio.to_thread import run_sync
 
 from audit.proofs.build import AmbiguousPrefix, Prover, Unprovable
 from ledger.checkpoints import Certificate
-from ledger.store_keys import KeyValueReader
 from node.gateway.exchange.vault.entries import ProviderEntry
+from node.replication.replica.ports import StoreReader
 from node.replication.runtime.node import Node
 from node.replication.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.replication.storage.ledger_view import LedgerView
@@ -80,7 +80,7 @@ def prove_from_state[Result](
 
 
 def _create_prover(
-    department: DepartmentContext, reader: KeyValueReader, certificate: Certificate | None
+    department: DepartmentContext, reader: StoreReader, certificate: Certificate | None
 ) -> Prover:
     find_indexed = department.shared.exchange_index.find
     return create_prover(department.node, reader, certificate, find_indexed)

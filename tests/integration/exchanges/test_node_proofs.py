@@ -12,8 +12,8 @@ from support.pair_servers import bearer, serve_node
 
 from audit.proofs.build import Prover
 from audit.proofs.verify import check_proof
-from audit.sources.exchange_index import ExchangeIndex
 from cli.main import main
+from common.exchange_index import ExchangeIndex
 from node.web.handlers import exchange_proofs
 
 

@@ -11,12 +11,13 @@ from support.factories import InMemoryConsortium
 from support.forged_ledgers import Branch
 from support.mirrors import mirror_branch
 
+from audit.mirror.index import update_exchange_index
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.verify import check_proof
-from audit.sources import exchange_index
-from audit.sources.exchange_index import DIRECTORY, ExchangeIndex, update_exchange_index
 from audit.sources.mirror_source import MirrorSource
 from cli.main import main
+from common import exchange_index
+from common.exchange_index import DIRECTORY, ExchangeIndex
 from ledger import store_keys
 
 

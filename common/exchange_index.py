@@ -16,18 +16,16 @@ import heapq
 import shutil
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
-from audit.proofs.build import NOT_INDEXED, IndexedLeaves
-from audit.sources.mirror_source import MirrorError
-from audit.sources.spill_store import LevelDbScratchStore
 from common import leveldb
-from common.id_prefix import PREFIX_LENGTH_MIN, list_exchange_ids
+from common.id_prefix import PREFIX_LENGTH_MIN
+from contracts.ledger_reader import NOT_INDEXED, IndexedLeaves, list_exchange_ids
 from contracts.registry import decode_body
 from ledger.blocks import BlockHeader, reread_leaf
 from ledger.records import record_of_leaf
@@ -51,6 +49,8 @@ STEP_SIZE = 10_000
 BUFFER_BYTES = 1024 * 1024
 """The size of LevelDB's write buffer, and of its cache."""
 
+OPEN_FILES_MAX = 100
+
 _ID_BYTES = PREFIX_LENGTH_MIN // 2
 _EXCHANGE, _PROGRESS, _WITHHELD = b"e", b"p", b"w"
 
@@ -70,8 +70,7 @@ class ExchangeIndex:
         """Prepare the index. The first `update` opens or creates it."""
         self._directory = directory
         self._lock = threading.Lock()
-        self._resources = ExitStack()
-        self._store: LevelDbScratchStore | None = None
+        self._store: Any = None
 
     def close(self) -> None:
         """Close the store. Searches find nothing until the next `update`."""
@@ -90,8 +89,7 @@ class ExchangeIndex:
         with self._lock, self._discarding_if_corrupt():
             if (store := self._store) is not None:
                 found = (
-                    [read_number(key[-8:]) for key, _ in store.scan(start, prefix_end(start))]
-                    for start in (_EXCHANGE + prefix[:_ID_BYTES], _WITHHELD)
+                    self._list_leaves(key) for key in (_EXCHANGE + prefix[:_ID_BYTES], _WITHHELD)
                 )
                 return IndexedLeaves(list(heapq.merge(*found)), _read_progress(store).leaf_count)
         return NOT_INDEXED
@@ -104,8 +102,14 @@ class ExchangeIndex:
         """
         with self._lock, self._discarding_if_corrupt():
             if self._store is None:
-                opened = LevelDbScratchStore(self._directory, buffer_bytes=BUFFER_BYTES)
-                self._store = self._resources.enter_context(opened)
+                self._store = leveldb.DB(
+                    str(self._directory),
+                    create_if_missing=True,
+                    paranoid_checks=True,
+                    write_buffer_size=BUFFER_BYTES,
+                    lru_cache_size=BUFFER_BYTES,
+                    max_open_files=OPEN_FILES_MAX,
+                )
             progress, genesis = _read_progress(self._store), _digest(ledger.get(GENESIS_MARK))
             if progress.leaf_count and not _is_same_history(progress, genesis, ledger):
                 self._discard()
@@ -120,9 +124,17 @@ class ExchangeIndex:
                 count, last_leaf, size = count + 1, leaf, size + 1 + len(prefixes)
             if last_leaf is not None:
                 keys[_PROGRESS] = msgspec.msgpack.encode((count, genesis, _digest(last_leaf)))
-                self._store.write(keys)
+                # Synced, or a power loss could drop a step and keep a later one.
+                with self._store.write_batch(sync=True) as batch:
+                    for key, value in keys.items():
+                        batch.put(key, value)
             return size >= STEP_SIZE
         return True
+
+    def _list_leaves(self, prefix: bytes) -> list[int]:
+        keys = self._store.iterator(prefix=prefix, include_value=False, verify_checksums=True)
+        with keys:
+            return [read_number(key[-8:]) for key in keys]
 
     @contextmanager
     def _discarding_if_corrupt(self) -> Iterator[None]:
@@ -137,31 +149,13 @@ class ExchangeIndex:
             shutil.rmtree(self._directory)
 
     def _close(self) -> None:
-        self._store = None
-        self._resources.close()
+        store, self._store = self._store, None
+        if store is not None:
+            store.close()
 
 
-def update_exchange_index(mirror: Path, ledger: KeyValueReader) -> ExchangeIndex:
-    """Bring the index of a locked mirror up to date, and return it. The caller closes it.
-
-    Raises:
-        MirrorError: The index cannot be written.
-    """
-    index = ExchangeIndex(mirror / DIRECTORY)
-    with ExitStack() as on_error:
-        on_error.callback(index.close)
-        try:
-            while index.update(ledger):
-                pass
-        except leveldb.Error as error:
-            remedy = f"Check the free disk space. You can delete {mirror / DIRECTORY}."
-            raise MirrorError(f"the mirror's index cannot be written: {error}", remedy) from None
-        on_error.pop_all()
-    return index
-
-
-def _read_progress(store: LevelDbScratchStore) -> _Progress:
-    value = store.get(_PROGRESS)
+def _read_progress(store: Any) -> _Progress:
+    value = store.get(_PROGRESS, verify_checksums=True)
     return msgspec.msgpack.decode(value, type=_Progress) if value else _Progress(0, b"", b"")
 
 
