@@ -21,6 +21,7 @@ from audit.sources.mirror_source import (
     DEFAULT_MIRROR,
     MIRROR_VARIABLE,
     STATUS_FILE,
+    MirrorSource,
     open_mirror_source,
 )
 from audit.sources.replayed_source import with_derived_keys
@@ -252,7 +253,10 @@ def _find_voter_chain(
         return store.load_chain(genesis.ledger_id)
     if isinstance(ledger, NodeProver):
         return ledger.fetch_voter_chain()
-    return Prover(genesis, with_derived_keys(genesis, ledger)).voters()
+    # Naming the departments of later voters takes a replay, which a mirror exists to avoid.
+    has_names = not isinstance(ledger, MirrorSource)
+    source = with_derived_keys(genesis, ledger)
+    return Prover(genesis, source, include_departments=has_names).voters()
 
 
 def check_file(

@@ -207,7 +207,7 @@ def _is_confirmed(
     if checkpoint.height <= anchor.height:
         return False
     try:  # the voters may have changed since
-        prover = Prover(genesis, with_derived_keys(genesis, ledger))
+        prover = Prover(genesis, with_derived_keys(genesis, ledger), include_departments=False)
         TrustRoot(genesis, prover.voters(), trusted=[anchor]).confirm(prover.certificate.checkpoint)
     except LedgerError, SourceUnreadable, Unprovable:
         return False
