@@ -31,7 +31,7 @@ def measure_proofs(consortium: Consortium) -> Iterator[FeatureCost]:
     grant_id = _publish(consortium)
     exchange_id, added = _look_up(consortium), 0
     floors: dict[str, float] = {}
-    for size in consortium.get_sizes(2_000, 20_000):
+    for size in consortium.get_sizes(5_000, 50_000):
         _extend_ledger(consortium, grant_id, size - added)
         added = size
         if is_other_shape:
@@ -59,11 +59,7 @@ def measure_refusal(consortium: Consortium) -> Iterator[FeatureCost]:
     floor = _audit(consortium, "check", valid, "--voters", voters)
     for size in consortium.get_sizes(6 * MEGABYTE, 60 * MEGABYTE):
         malformed = consortium.directory / "malformed.json"
-        # Millions of values, or one long one with as many others as the limit allows.
-        filler = "[" + "{}," * (size // 3) + "{}]"
-        if consortium.settings.is_other_shape:
-            filler = f'["{"A" * size}"' + ',{"leaf":"","leaf_index":0,"path":""}' * 100_000 + "]"
-        malformed.write_text(valid.read_text().replace('"events": []', f'"events": {filler}'))
+        _write_malformed(malformed, valid.read_text(), size, consortium.settings.is_other_shape)
         cost = _audit(consortium, "check", malformed, "--voters", voters, code=1)
         label, floor_name = f"{size / MEGABYTE:g} MB", "a valid proof"
         figure = "Refusing a malformed proof"
@@ -71,6 +67,18 @@ def measure_refusal(consortium: Consortium) -> Iterator[FeatureCost]:
             f"{figure}, CPU ms", label, 1e3 * cost.cpu_s, floor_name, 1e3 * floor.cpu_s
         )
         yield FeatureCost(f"{figure}, peak MB", label, cost.peak_mb, floor_name, floor.peak_mb, "")
+
+
+def _write_malformed(path: Path, valid: str, size: int, is_other_shape: bool) -> None:
+    """Write millions of values, or else one long one and nearly as many others as are allowed."""
+    head, tail = valid.split('"events": []')
+    start, piece, end = "[", "{}," * 1_000, "{}]"
+    if is_other_shape:
+        part = ',{"leaf":"","leaf_index":0,"path":"","later":0}'
+        start, piece, end = '["', "A" * 3_000, f'"{part * 50_000}]'
+    # In pieces, because a command's peak memory starts at that of this process.
+    with path.open("w", encoding="utf-8") as file:
+        file.writelines([head, '"events": ', start, *[piece] * (size // len(piece)), end, tail])
 
 
 def _publish(consortium: Consortium) -> str:
