@@ -8,7 +8,7 @@ from pathlib import Path
 
 from support.write_load import wait_for
 
-from benchmarks import prefill
+from benchmarks import prefill, records
 from benchmarks.cluster import BenchCluster
 from benchmarks.features.consortium import BYSTANDER, CONSUMER, PROVIDER, CommandCost, Consortium
 from benchmarks.figures import FeatureCost
@@ -29,6 +29,8 @@ def measure_proofs(consortium: Consortium) -> Iterator[FeatureCost]:
     """
     is_other_shape = consortium.settings.is_other_shape
     grant_id = _publish(consortium)
+    if is_other_shape:
+        records.publish(BenchCluster(consortium.cluster))
     exchange_id, added = _look_up(consortium), 0
     floors: dict[str, float] = {}
     for size in consortium.get_sizes(5_000, 50_000):

@@ -4,16 +4,16 @@ import asyncio
 from contextlib import aclosing, suppress
 
 from anyio import CapacityLimiter
-from anyio.to_thread import run_sync
 
 from audit.proofs.build import ExchangeKind, ExchangeProofs, Prover
 from audit.proofs.format import BundleStatement, parse_proof
 from contracts.exchanges import parse_item
+from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.catch_up import catch_up
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
-from node.web.handlers.proofs import prove_from_state, run_prover, wait_until_certified
+from node.web.handlers.proofs import as_problem, prove_from_state, wait_until_certified
 from node.web.handlers.scope import check_unscoped
 from node.web.tokens import Token
 
@@ -37,7 +37,7 @@ async def prove_exchange(
     """Return the result of `Prover.exchange`, as of a block that follows this call.
 
     Args:
-        limiter: Of the thread that builds the proofs.
+        limiter: Bounds how many such proofs are built at once.
         wait_ms: How long to wait for the acknowledgement or void of a bundle that has neither.
 
     Raises:
@@ -53,12 +53,14 @@ async def prove_exchange(
 
     async def prove() -> ExchangeProofs:
         await wait_until_certified(department.node)
-        return await run_prover(lambda: prove_from_state(department, build), limiter)
+        async with limiter:
+            with as_problem():
+                return await in_thread(prove_from_state, department, build, executor=REQUEST_POOL)
 
     check_unscoped(token)
     await catch_up(department)  # without a leader, the proof is of what this node has
     proofs = await prove()
-    proof = await run_sync(parse_proof, proofs.files[0].encode())
+    proof = await in_thread(parse_proof, proofs.files[0].encode(), executor=REQUEST_POOL)
     bundle = proof.statement
     if not wait_ms or not isinstance(bundle, BundleStatement):
         return proofs
@@ -86,6 +88,6 @@ async def _wait_for_follow_up(
 
     async with aclosing(department.node.events.heights(height, certified=False)) as heights:
         async for latest in heights:
-            if await run_sync(has_follow_up, height, latest):
+            if await in_thread(has_follow_up, height, latest, executor=REQUEST_POOL):
                 return
             height = latest

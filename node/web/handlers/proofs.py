@@ -1,11 +1,8 @@
 """Builds proof files from this node's ledger, against its latest certificate."""
 
 import asyncio
-from collections.abc import Callable
-from contextlib import aclosing
-
-from anyio import CapacityLimiter
-from anyio.to_thread import run_sync
+from collections.abc import Callable, Iterator
+from contextlib import aclosing, contextmanager
 
 from audit.proofs.build import AmbiguousPrefix, Prover, Unprovable
 from ledger.checkpoints import Certificate
@@ -86,10 +83,11 @@ def _create_prover(
     return create_prover(department.node, reader, certificate, find_indexed)
 
 
-async def run_prover[Result](build: Callable[[], Result], limiter: CapacityLimiter) -> Result:
-    """Build a proof in a worker thread, and convert its errors to problems."""
+@contextmanager
+def as_problem() -> Iterator[None]:
+    """Report the errors of building a proof as problems."""
     try:
-        return await run_sync(build, limiter=limiter)
+        yield
     except NotCertified as error:
         raise Problem("busy", str(error), retry_after_ms=1_000) from None
     except Unprovable as error:

@@ -6,6 +6,7 @@ own.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -20,9 +21,9 @@ from node.web.handlers import exchange_proofs
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.proofs import (
     BUNDLE_LEAVES_MAX,
+    as_problem,
     prove_from_state,
     prove_from_tree,
-    run_prover,
     wait_until_certified,
 )
 from node.web.handlers.schemas.sharing import Hex32
@@ -87,10 +88,9 @@ async def prove_grant_receipts(
     check_unscoped(token)
     grant = bytes.fromhex(grant_id)
     await wait_until_certified(department.node)
-    data = await run_prover(
-        lambda: prove_from_state(department, lambda prover: prover.receipts(grant)),
-        request.app.state.audit_proof_limiter,
-    )
+    build = partial(prove_from_state, department, lambda prover: prover.receipts(grant))
+    with as_problem():
+        data = await run_sync(build, limiter=request.app.state.audit_proof_limiter)
     return Response(data, media_type=BYTES_TYPE)
 
 
@@ -165,5 +165,6 @@ async def build_bundle_response(
 
 
 async def _proof_response(request: Request, build: Callable[[], bytes]) -> Response:
-    data = await run_prover(build, request.app.state.proof_limiter)
+    with as_problem():
+        data = await run_sync(build, limiter=request.app.state.proof_limiter)
     return Response(data, media_type=BYTES_TYPE)
