@@ -13,6 +13,7 @@ from pathlib import Path
 from stat import S_ISDIR
 
 from audit.leaves import read_ledger_id
+from audit.proofs.format import InvalidProof, check_json_size
 from audit.proofs.trust import CHAIN_BYTES_MAX
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
@@ -20,9 +21,9 @@ from audit.sources.live_source import LiveSource
 from audit.sources.mirror_source import STATUS_FILE, open_mirror_source
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
-from common.bounded_files import read_file
 from common.file_limits import SETTINGS_FILE
 from common.paths import is_directory, is_regular_file
+from common.safe_open import read_regular_file
 from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
     Checkpoint,
@@ -74,7 +75,7 @@ def open_ledger(
     """
     opened: AbstractContextManager[LedgerSource]
     if is_live(target):
-        secret = _read_secret(target, token)
+        secret = read_secret(target, token)
         opened = LiveSource(target, secret, statements=statements, on_demand=on_demand)
     else:
         opened = _open_directory(target, check_files=check_files)
@@ -116,7 +117,9 @@ def _find_data_directory(node_directory: Path) -> Path:
     """Return the directory in the setting `node.data`. Raises SourceUnreadable."""
     config, remedy = node_directory / "node.toml", "Specify the data directory itself."
     try:
-        settings = tomllib.loads(decode_text(read_file(config, SETTINGS_FILE)))
+        settings = tomllib.loads(
+            decode_text(read_regular_file(config.resolve(), SETTINGS_FILE.bytes_max))
+        )
         data = Path(node_directory, settings.get("node", {}).get("data", "data"))
         is_inside = data.resolve().is_relative_to(node_directory.resolve())
     except (OSError, ValueError, TypeError, AttributeError, RuntimeError) as error:
@@ -126,7 +129,8 @@ def _find_data_directory(node_directory: Path) -> Path:
     return data
 
 
-def _read_secret(target: str, token: str | None) -> str:
+def read_secret(target: str, token: str | None) -> str:
+    """Return a node's token, which may be given as `@file`. Raises SourceUnreadable."""
     try:
         return read_token(token)
     except InvalidToken as error:
@@ -139,9 +143,13 @@ def read_checkpoint(path: Path) -> CheckpointFile:
     """Read a checkpoint file. Raises SourceUnreadable if it is missing or in no known format."""
     try:
         with path.open("rb") as file:  # not `read_text_file`, because a certificate is binary
-            data = file.read(CHAIN_BYTES_MAX)  # a trusted checkpoint may include a voter chain
+            data = file.read(CHAIN_BYTES_MAX + 1)  # a trusted checkpoint may include a voter chain
     except OSError as error:
         raise SourceUnreadable(f"{path} cannot be read: {error.strerror}") from None
+    try:
+        check_json_size(data, what="checkpoint file", bytes_max=CHAIN_BYTES_MAX)
+    except InvalidProof as error:
+        raise SourceUnreadable(f"{path}: {error}", "Check that this is the right file.") from None
     try:
         return CheckpointFile(*from_note(parse_note(normalize_text(data))))
     except Malformed:
@@ -155,7 +163,7 @@ def read_checkpoint(path: Path) -> CheckpointFile:
         return CheckpointFile(
             parse_trusted_checkpoint(bytes.fromhex(path.stem), json.loads(data)), ()
         )
-    except ValueError, KeyError, TypeError:
+    except ValueError, KeyError, TypeError, RecursionError:
         raise SourceUnreadable(
             f"{path} is not a signed note, a certificate or a trusted checkpoint file"
         ) from None

@@ -13,21 +13,24 @@ from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evide
 from audit.file_limits import PROOF_FILE, VOTER_CHAIN_FILE
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.bundle import ContentReader
+from audit.proofs.consistency import TreeOpener, open_tree
 from audit.proofs.format import InvalidProof, parse_envelope
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
-from audit.sources.loader import open_ledger
+from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
     DEFAULT_MIRROR,
     MIRROR_VARIABLE,
     STATUS_FILE,
+    MirrorSource,
     open_mirror_source,
 )
 from audit.sources.replayed_source import with_derived_keys
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import LedgerSource, SourceUnreadable
 from cli.audit.bundle_content import extract_content, read_content, verify_body
-from cli.client import load_credentials, target_options
+from cli.audit.node_prover import NodeProver
+from cli.client import target_options
 from cli.output import (
     ROUNDING_NOTE,
     CommandError,
@@ -50,7 +53,6 @@ from ledger.anchors import Anchor
 from ledger.errors import LedgerError, NewerVersion
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
-from ledger.store_keys import KeyValueReader
 from ledger.timestamps import format_time
 from ledger.tlog_proofs import FIRST_LINE
 
@@ -137,19 +139,24 @@ def check(
     genesis = require_genesis(genesis_path)
     data = read_text_file(file, PROOF_FILE)
     voters = None if voters_path is None else read_text_file(voters_path, VOTER_CHAIN_FILE)
-    if target is not None:
-        token = load_credentials(target, token)
     store = TrustedCheckpointStore()
     trusted = store.list_anchors(genesis.ledger_id)
     content = None if content_path is None else partial(read_content, content_path)
 
-    def check_with(ledger: LedgerSource | None) -> VerifiedFile:
+    def check_with(ledger: LedgerSource | NodeProver | None) -> VerifiedFile:
         chain = _find_voter_chain(data, genesis, ledger, store) if voters is None else voters
-        return check_file(data, genesis, chain, trusted=trusted, ledger=ledger, content=content)
+        tree: TreeOpener | None = None
+        if ledger is not None:
+            tree = (
+                ledger.open_tree if isinstance(ledger, NodeProver) else partial(open_tree, ledger)
+            )
+        return check_file(data, genesis, chain, trusted=trusted, ledger=tree, content=content)
 
     try:
         if target is None:
             verified = _check_with_own_anchors(check_with, has_saved_anchor=bool(trusted))
+        elif is_live(target):
+            verified = check_with(NodeProver(target, token, genesis))
         else:
             with open_ledger(target, token, genesis=genesis) as ledger:
                 verified = check_with(ledger)
@@ -231,7 +238,10 @@ def _reject(file: Path, error: LedgerError, output: Output) -> NoReturn:
 
 
 def _find_voter_chain(
-    data: bytes, genesis: GenesisFile, ledger: LedgerSource | None, store: TrustedCheckpointStore
+    data: bytes,
+    genesis: GenesisFile,
+    ledger: LedgerSource | NodeProver | None,
+    store: TrustedCheckpointStore,
 ) -> bytes | None:
     """Return the chain of `ledger`, or else the saved chain of the ledger that a file is about."""
     for file in genesis.lineage[:-1]:
@@ -242,7 +252,12 @@ def _find_voter_chain(
             return store.load_chain(file.ledger_id)
     if ledger is None:
         return store.load_chain(genesis.ledger_id)
-    return Prover(genesis, with_derived_keys(genesis, ledger)).voters()
+    if isinstance(ledger, NodeProver):
+        return ledger.fetch_voter_chain()
+    # Naming the departments of later voters takes a replay, which a mirror exists to avoid.
+    has_names = not isinstance(ledger, MirrorSource)
+    source = with_derived_keys(genesis, ledger)
+    return Prover(genesis, source, include_departments=has_names).voters()
 
 
 def check_file(
@@ -251,7 +266,7 @@ def check_file(
     voters: bytes | None = None,
     *,
     trusted: Sequence[Anchor] = (),
-    ledger: KeyValueReader | None = None,
+    ledger: TreeOpener | None = None,
     content: ContentReader | None = None,
 ) -> VerifiedFile:
     """Verify a proof or evidence file and return what it proves. Arguments as in `check_proof`.
