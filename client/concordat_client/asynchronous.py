@@ -37,10 +37,7 @@ from .commitments import (
 from .downloads import Download
 from .encoding import File, array, from_base64, read_text_file
 from .errors import (
-    CODES,
-    AmbiguousGrant,
     ConcordatError,
-    ConsentRequired,
     InvalidArgument,
     InvalidProof,
     LedgerForked,
@@ -48,7 +45,6 @@ from .errors import (
     NodeUnreachable,
     Problem,
     ResponseMismatch,
-    RowFilterChanged,
     UnconfirmedProof,
 )
 from .hashing import is_consistent
@@ -70,6 +66,15 @@ from .models import (
 from .proofs import VerifiedProof, check_proof
 from .queries import encode_query
 from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint, verify_grant_request
+from .responses import (
+    ID_PATTERN,
+    is_from_service,
+    parse_exchange_result,
+    parse_export_result,
+    parse_object,
+    parse_problem,
+    parse_write_result,
+)
 from .retries import RETRY_PERIOD_S, Backoff, is_retryable
 from .trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
@@ -94,9 +99,6 @@ STREAM_HEALTHY_S = 10.0
 A node sends a heartbeat after ten idle seconds.
 """
 
-GATEWAY_STATUSES = frozenset({502, 503, 504})
-"""HTTP statuses with which a proxy reports that the node is unavailable, as during a restart."""
-
 CONSISTENT_READ_ATTEMPTS_MAX = 3
 """Attempts at a consistent read before falling back to a possibly stale read.
 
@@ -105,8 +107,6 @@ Without a leader, no node can serve a consistent read. An election takes about a
 
 _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 """Syntax of a bearer token (RFC 6750 §2.1)."""
-
-_ID = re.compile("[0-9a-f]{64}")
 
 LAG_CODES = frozenset({"node-behind", "not-found"})
 """Error codes that replication lag can cause.
@@ -295,7 +295,7 @@ class AsyncClient:
         options = self._build_deadline_options(timeout_ms)
         tree_size = await self._prepare_exchange()
         first_page = await self._send("POST", "/v1/exchanges", json=body, **options)
-        result = await self._fetch_remaining_pages(_parse_json(first_page))
+        result = await self._fetch_remaining_pages(parse_object(first_page))
         if self._trust is None:
             return result
         receipt = await self.verify_receipt(result)
@@ -361,7 +361,7 @@ class AsyncClient:
         while window := run.read_window():
             body = _select_grant(dataset, purpose, description, row_filter_digest)
             body |= {"by": by, "where": conditions, "fields": fields, "numbers": window}
-            plan = run.start_window(_parse_json(await self._send("POST", PLAN_PATH, json=body)))
+            plan = run.start_window(parse_object(await self._send("POST", PLAN_PATH, json=body)))
             adds_number = plan.is_number_granted and plan.by not in plan.fields
             wait_s = 0.0
             while True:
@@ -502,7 +502,7 @@ class AsyncClient:
 
     async def _fetch_remaining_pages(self, page: dict[str, Any]) -> ExchangeResult:
         """Collect all rows, because a receipt commits to the whole result, not to single pages."""
-        result = _parse_exchange_result(page)
+        result = parse_exchange_result(page)
         rows, start = list(result.rows), 0
         while page.get("next") is not None:
             if not isinstance(page["next"], int) or page["next"] <= start:
@@ -688,11 +688,11 @@ class AsyncClient:
         with Download(path) as download:
             tree_size = await self._prepare_exchange(idempotency_key)
             job = await self._post("/v1/exports", request, idempotency_key)
-            if not _ID.fullmatch(str(job.get("export_id"))):
+            if not ID_PATTERN.fullmatch(str(job.get("export_id"))):
                 raise ResponseMismatch("it is not an export job")
             job_path = f"/v1/exports/{job['export_id']}"
             try:
-                result = _parse_export_result(path, await self._await_job(job_path, progress))
+                result = parse_export_result(path, await self._await_job(job_path, progress))
                 if self._trust is not None:
                     receipt = await self._retry_on_lag(partial(self._fetch_receipt, result))
                     verify_request_commitment(result, query, fields, receipt)
@@ -745,7 +745,7 @@ class AsyncClient:
                 async with self._open("GET", path, headers) as response:
                     if response.is_error:
                         await response.aread()
-                        error = _parse_problem(response)
+                        error = parse_problem(response)
                     else:
                         # A proxy that drops the Range header makes the node start from byte 0.
                         offset = start if response.status_code == 206 else 0
@@ -927,7 +927,7 @@ class AsyncClient:
                 looks like the resident number, list it in the offer's `not_resident_numbers`.
         """
         path = "/v1/datasets?skip_source_check=true" if skip_source_check else "/v1/datasets"
-        return _parse_write_result(await self._post(path, dict(offer), idempotency_key))
+        return parse_write_result(await self._post(path, dict(offer), idempotency_key))
 
     async def list_grants(self, **filters: str) -> AsyncIterator[Grant]:
         """List grants, filtered by `consumer`, `provider`, `status` or others in http-api.md."""
@@ -945,7 +945,7 @@ class AsyncClient:
 
         By default, the grant is valid for 365 days from now.
         """
-        return _parse_write_result(await self._post("/v1/grants", dict(request), idempotency_key))
+        return parse_write_result(await self._post("/v1/grants", dict(request), idempotency_key))
 
     async def decide(
         self,
@@ -967,7 +967,7 @@ class AsyncClient:
         """
         body = dict(part) if part else None if reason is None else {"reason": reason}
         query = "" if version is None else f"?version={version}"
-        return _parse_write_result(
+        return parse_write_result(
             await self._post(f"/v1/grants/{grant_id}/{decision}{query}", body, idempotency_key)
         )
 
@@ -982,13 +982,13 @@ class AsyncClient:
         confirmed it.
         """
         body = {**request, "situation": situation}
-        return _parse_write_result(await self._post("/v1/emergencies", body, idempotency_key))
+        return parse_write_result(await self._post("/v1/emergencies", body, idempotency_key))
 
     async def confirm_emergency(
         self, grant_id: str, *, idempotency_key: str | None = None
     ) -> WriteResult:
         """Confirm an emergency as the provider, which activates its grant."""
-        return _parse_write_result(
+        return parse_write_result(
             await self._post(f"/v1/emergencies/{grant_id}/confirm", None, idempotency_key)
         )
 
@@ -1000,7 +1000,7 @@ class AsyncClient:
         `verdict` is "unjustified" or, once the grant has ended, "justified".
         """
         body = {"verdict": verdict, "findings": findings}
-        return _parse_write_result(
+        return parse_write_result(
             await self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key)
         )
 
@@ -1045,7 +1045,7 @@ class AsyncClient:
                 ) as response:
                     if response.is_error:
                         await response.aread()
-                        error = _parse_problem(response)
+                        error = parse_problem(response)
                     else:
                         start_s = monotonic()
                         try:
@@ -1082,7 +1082,7 @@ class AsyncClient:
                 return
 
     async def _get_json(self, path: str, **parameters: str | int | None) -> dict[str, Any]:
-        return _parse_json(await self._get(path, **parameters))
+        return parse_object(await self._get(path, **parameters))
 
     async def _get(self, path: str, **parameters: str | int | None) -> httpx2.Response:
         params = {name: value for name, value in parameters.items() if value is not None}
@@ -1098,7 +1098,7 @@ class AsyncClient:
                 "Correct the key.",
             )
         headers = {"Idempotency-Key": idempotency_key or secrets.token_hex(16)}
-        return _parse_json(await self._send("POST", path, json=body, headers=headers))
+        return parse_object(await self._send("POST", path, json=body, headers=headers))
 
     async def _send(
         self,
@@ -1124,9 +1124,9 @@ class AsyncClient:
                 error = NodeUnreachable(str(cause) or type(cause).__name__)
                 may_have_run = not isinstance(cause, _UNSENT_ERRORS)
             else:
-                if not response.is_error or _is_from_service(response):
+                if not response.is_error or is_from_service(response):
                     return response
-                error = _parse_problem(response)
+                error = parse_problem(response)
                 if error.kind == "call-not-repeated":
                     raise uncertain or error
                 may_have_run = error.may_have_run
@@ -1219,80 +1219,6 @@ async def _fail_on_certificate_error() -> AsyncIterator[None]:
         ) from error
 
 
-def _parse_json(response: httpx2.Response) -> dict[str, Any]:
-    """Return the response's JSON object, or raise `Problem` if the body is not one."""
-    try:
-        content = response.json()
-    except ValueError:
-        content = None
-    if not isinstance(content, dict):
-        raise _parse_problem(response)
-    return content
-
-
-def _is_from_service(response: httpx2.Response) -> bool:
-    return "Concordat-Receipt" in response.headers and "Concordat-Error" not in response.headers
-
-
-def _parse_problem(response: httpx2.Response) -> Problem:
-    """Return the error of a response, with the class that the node has stated."""
-    problem = _parse_problem_details(response)
-    stated = response.headers.get("Concordat-Error-Class", "failure")
-    problem.error_class, *flags = (each.strip() for each in stated.split(";"))
-    problem.is_transient = "transient" in flags or problem.kind == "unreachable"
-    problem.may_have_run = "not-executed" not in flags
-    return problem
-
-
-def _parse_problem_details(response: httpx2.Response) -> Problem:
-    """Parse an RFC 9457 problem, or synthesize one if the response is not from a node."""
-    status = response.status_code
-    try:
-        content = response.json()
-        kind = str(content["type"]).rpartition(":")[2]
-        detail, remedy = str(content["detail"]), str(content["remedy"])
-    except KeyError, TypeError, ValueError:
-        content, kind, remedy = {}, "no-node", "Check the URL."
-        detail = f"the response with status {status} is not from a Concordat node"
-        if code := response.headers.get("Concordat-Error"):  # after HEAD, or a SOAP fault
-            kind, remedy = code, "See this code in the reference of errors."
-            detail = f"the node responded with status {status}"
-        elif status in GATEWAY_STATUSES:
-            kind, remedy = "unreachable", CODES["unreachable"][1]
-            detail = f"a proxy received no response from the node (status {status})"
-    match content.get("code", kind):
-        case "consent-required":
-            url = str(content.get("consent_url") or "")
-            return ConsentRequired(status, kind, detail, remedy=remedy, url=url)
-        case "ambiguous-grant":
-            candidates = content.get("candidates") or []
-            return AmbiguousGrant(status, kind, detail, remedy=remedy, candidates=candidates)
-        case "row-filter-changed":
-            digest = str(content.get("row_filter_digest") or "")
-            return RowFilterChanged(status, kind, detail, remedy=remedy, row_filter_digest=digest)
-    retry_after = response.headers.get("Retry-After", "")
-    return Problem(
-        status,
-        kind,
-        detail,
-        code=str(content.get("code", kind)),
-        remedy=remedy,
-        retry_after_s=float(retry_after)
-        if retry_after.isascii() and retry_after.isdigit()
-        else None,
-    )
-
-
-def _parse_exchange_result(content: dict[str, Any]) -> ExchangeResult:
-    names = [name for name in ExchangeResult.__slots__ if name != "receipt"]  # set locally
-    values: dict[str, Any] = {name: content.get(name) for name in names}
-    rows, ids = values["rows"], (values["exchange_id"], values["receipt_record"])
-    has_rows = isinstance(rows, list) and all(isinstance(row, list) for row in rows)
-    if not has_rows or not all(_ID.fullmatch(str(each)) for each in ids):
-        raise ResponseMismatch("it is not the result of an exchange")
-    return ExchangeResult(**values)
-
-
 def _build_export_query(
     path: Path, file_format: str | None, since: str | int | date | None
 ) -> dict[str, Any]:
@@ -1309,20 +1235,6 @@ def _build_export_query(
     return query
 
 
-def _parse_export_result(path: Path, job: dict[str, Any]) -> ExportResult:
-    if not isinstance(job.get("file"), dict) or not isinstance(job.get("warnings"), list):
-        raise ResponseMismatch("it is not the result of an export")
-    file = job | job["file"]
-    names = [name for name in ExportResult.__slots__ if name not in ("path", "receipt")]
-    values: dict[str, Any] = {name: file.get(name) for name in names}
-    has_numbers = all(type(values[name]) is int for name in ("rows", "size_bytes", "leaf_index"))
-    hashes = (values["exchange_id"], values["receipt_record"], values["content_root"])
-    has_hashes = all(isinstance(each, str) and _ID.fullmatch(each) for each in hashes)
-    if not has_numbers or not has_hashes or not isinstance(values["media_type"], str):
-        raise ResponseMismatch("it is not the result of an export")
-    return ExportResult(path=path, **values)
-
-
 def _select_grant(
     dataset: str, purpose: str | None, description: str | None, row_filter_digest: str | None
 ) -> dict[str, Any]:
@@ -1331,12 +1243,6 @@ def _select_grant(
     newer = {"description": description, "row_filter_digest": row_filter_digest}
     used = {name: value for name, value in newer.items() if value is not None}
     return {"grant_id" if is_id else "dataset": dataset, "purpose": purpose, **used}
-
-
-def _parse_write_result(content: dict[str, Any]) -> WriteResult:
-    values: dict[str, Any] = {name: content.get(name) for name in WriteResult.__slots__}
-    values["warnings"] = tuple(values["warnings"] or ())
-    return WriteResult(**values)
 
 
 def _confirm_checkpoint(
