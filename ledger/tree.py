@@ -203,7 +203,7 @@ StoredLeaf: TypeAlias = Callable[[LeafIndex], bytes]
 """Leaf index → the leaf's data."""
 
 TileRoots: TypeAlias = GenerationalCache[tuple[int, int], bytes]
-"""(level, index) → the root over that full tile."""
+"""(level, index) → the root over that full tile. Level −1 has the hashes of single leaves."""
 
 TILE_ROOTS_MAX = 4_096
 """Size of the cache of tile roots. A proof reads at most 255 per level."""
@@ -293,14 +293,15 @@ def node_reader(
 
     Args:
         roots: A shared cache of this tree's tile roots, which the reader uses and fills. Without
-            it, a proof hashes up to 255 tiles per level.
+            it, a proof reads and hashes up to 255 leaves, and as many tiles per level.
     """
     tile_cache: GenerationalCache[tuple[int, int], list[bytes]] = GenerationalCache(TILE_CACHE_SIZE)
 
     def root(level: int, index: int) -> bytes:
         result = None if roots is None else roots.get((level, index))
         if result is None:
-            result = tile_root(tile(level, index))
+            is_leaf = level < 0
+            result = leaf_hash(leaf(LeafIndex(index))) if is_leaf else tile_root(tile(level, index))
             if roots is not None:
                 roots.put((level, index), result)
         return result
@@ -312,8 +313,6 @@ def node_reader(
             end = min(begin + TILE_WIDTH, size >> (TILE_HEIGHT * level))
             if end - begin == TILE_WIDTH:
                 result = hashes_of(tile(level, index))
-            elif level == 0:
-                result = [leaf_hash(leaf(LeafIndex(at))) for at in range(begin, end)]
             else:
                 result = [root(level - 1, at) for at in range(begin, end)]
             tile_cache.put((level, index), result)
