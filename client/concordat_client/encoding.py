@@ -39,6 +39,9 @@ COMBINING_MARKS_MAX = 30
 DECEPTIVE_CHARACTER = re.compile("[\u202a-\u202e\u2066-\u2069\U000e0000-\U000e007f]")
 """Matches bidirectional embeddings, overrides and isolates, and tag characters."""
 
+_UNUSUAL_RUN = re.compile("[^\t\n -~]+")
+"""Matches characters other than tabs, newlines and printable ASCII, which are always allowed."""
+
 
 def read_file(file: File) -> bytes:
     """Return a file's exact content. Raises ConcordatError if it cannot be read."""
@@ -126,19 +129,21 @@ def text(pattern: str = "(?s).*", *, minimum: int = 0, maximum: int = NATURAL_EN
             raise InvalidProof("a string has an invalid length or format")
         if match := DECEPTIVE_CHARACTER.search(value):
             raise InvalidProof(f"a string contains the forbidden character U+{ord(match[0]):04X}")
-        marks = 0
-        for character in value:
-            marks = marks + 1 if unicodedata.combining(character) else 0
-            is_forbidden = (
-                unicodedata.category(character) in ("Cc", "Cn", "Cs") and character not in "\t\n"
-            )
-            if is_forbidden or marks > COMBINING_MARKS_MAX:
-                raise InvalidProof("a string contains a forbidden character")
+        for run in _UNUSUAL_RUN.findall(value):
+            _check_characters(run)
         if not unicodedata.is_normalized("NFC", value):
             raise InvalidProof("a string is not in Unicode normal form C")
         return value
 
     return check
+
+
+def _check_characters(run: str) -> None:
+    marks = 0
+    for character in run:
+        marks = marks + 1 if unicodedata.combining(character) else 0
+        if unicodedata.category(character) in ("Cc", "Cn", "Cs") or marks > COMBINING_MARKS_MAX:
+            raise InvalidProof("a string contains a forbidden character")
 
 
 class UnknownData(NewerVersion):
