@@ -1,10 +1,10 @@
 """The asyncio client. `synchronous.py` is generated from this file."""
 
+import math
 import os
 import re
 import secrets
 import ssl
-import time
 import warnings
 from asyncio import Lock, sleep, to_thread
 from collections.abc import (
@@ -63,9 +63,16 @@ from .models import (
     PartialApproval,
     WriteResult,
 )
+from .prefixes import Prefixes, Tree
 from .proofs import VerifiedProof, check_proof
 from .queries import encode_query
-from .receipts import find_receipt, parse_inclusion_proof, verify_checkpoint, verify_grant_request
+from .receipts import (
+    confirm_checkpoint,
+    find_receipt,
+    parse_attached_proof,
+    parse_inclusion_proof,
+    verify_grant_request,
+)
 from .responses import (
     ID_PATTERN,
     is_from_service,
@@ -124,6 +131,9 @@ POLL_INTERVAL_S_MAX = 0.25
 
 PLAN_PATH = "/v1/lookups/plan"
 
+PROOF_HEADER = "Concordat-Proof-From"
+"""Asks for the receipt's proof with the rows. A node of 0.5.0 ignores it."""
+
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
 
@@ -154,7 +164,7 @@ class _ProcessState:
     """The resources of a client that must not be shared across a fork."""
 
     http: httpx2.AsyncClient
-    checkpoint_lock: Lock = field(default_factory=Lock)
+    voter_chain_lock: Lock = field(default_factory=Lock)
 
 
 class AsyncClient:
@@ -162,6 +172,9 @@ class AsyncClient:
 
     With a genesis file, the client verifies receipts, checkpoints and proof files, and that the
     ledger is append-only. It does not verify the catalogue, grants or events.
+
+    Create one client and share it between threads or tasks, because its first lookup needs several
+    requests. Later ones need one, whose response has the proof of the receipt.
 
     The client is fork-safe: each process opens its own connections, and never uses or closes those
     of its parent. A response is accepted only if it carries the ID of its request.
@@ -220,12 +233,13 @@ class AsyncClient:
         self._headers = {"Authorization": f"Bearer {token}"}
         self._is_node_recent = False
         self._trust: TrustRoot | None = None
+        self._anchor_fetched_s = -math.inf
         if genesis is not None:
             self._genesis = read_text_file(genesis)
             self._trust = TrustRoot(self._genesis, voters)
             self._trusted = tuple(trusted)
             self._verified_grants: set[tuple[str, str, str | None]] = set()
-            self._anchor_expiry_s = 0.0
+            self._latest_prefixes: Prefixes | None = None
             if checkpoint_file is None and not isinstance(genesis, bytes):
                 checkpoint_file = f"{genesis}.seen"
             path = None if checkpoint_file is None else Path(checkpoint_file)
@@ -294,11 +308,14 @@ class AsyncClient:
         body |= {} if actor is None else {"actor": actor}
         options = self._build_deadline_options(timeout_ms)
         tree_size = await self._prepare_exchange()
-        first_page = await self._send("POST", "/v1/exchanges", json=body, **options)
-        result = await self._fetch_remaining_pages(parse_object(first_page))
+        headers = {} if self._trust is None else {PROOF_HEADER: str(tree_size)}
+        response = await self._send("POST", "/v1/exchanges", headers, json=body, **options)
+        first_page = parse_object(response)
+        result = await self._fetch_remaining_pages(first_page)
         if self._trust is None:
             return result
-        receipt = await self.verify_receipt(result)
+        receipt = await self._verify_attached_proof(result, first_page.get("proof"), tree_size)
+        verify_response_commitment(result, receipt)
         verify_request_commitment(result, body["query"], fields, receipt)
         await self._check_receipt_matches(receipt, body, result.leaf_index, tree_size)
         grant_id, version = receipt["grant_id"], receipt["grant_version"]
@@ -477,8 +494,11 @@ class AsyncClient:
             # Fail early, so that no exchange is spent on a result that cannot be verified.
             await self.get_checkpoint()
             self._is_node_verified = True
-        previous = self._checkpoints.read() if idempotency_key is None else None
-        return 0 if previous is None else previous.tree_size
+        return self._read_tree_size() if idempotency_key is None else 0
+
+    def _read_tree_size(self) -> int:
+        stored = self._checkpoints.read()
+        return 0 if stored is None else stored.tree_size
 
     async def _check_receipt_matches(
         self, receipt: dict[str, Any], request: dict[str, Any], leaf_index: int, leaf_index_min: int
@@ -540,18 +560,44 @@ class AsyncClient:
         verify_response_commitment(result, receipt)
         return receipt
 
+    async def _verify_attached_proof(
+        self, result: ExchangeResult, proof: Any, tree_size_min: int
+    ) -> dict[str, Any]:
+        """Return a result's receipt. Without a proof from an up-to-date node, fetch one."""
+        if proof is not None:
+            note, prefixes = parse_attached_proof(proof)
+            try:
+                latest = await self._accept_checkpoint(note, tree_size_min, prefixes)
+                return await self._verify_inclusion(
+                    result, proof.get("raw"), proof["inclusion"], latest
+                )
+            except ConcordatError as error:
+                if not _is_lag(error):
+                    raise
+        return await self._retry_on_lag(partial(self._fetch_receipt, result))
+
     async def _fetch_receipt(self, result: ExchangeResult | ExportResult) -> dict[str, Any]:
         """Return a result's receipt, after verifying that it is on the certified ledger."""
-        trust = self._require_trust()
+        self._require_trust()
         path = f"/v1/records/{result.receipt_record}"
         record = await self._get_json(path)
         proof = await self._get_json(f"{path}/inclusion")
-        latest = await self._update_checkpoint()
-        raw, exchange_id = from_base64(record.get("raw")), bytes.fromhex(result.exchange_id)
-        inclusion = parse_inclusion_proof(proof)
+        latest = await self._fetch_checkpoint()
+        return await self._verify_inclusion(result, record.get("raw"), proof, latest)
+
+    async def _verify_inclusion(
+        self,
+        result: ExchangeResult | ExportResult,
+        raw: Any,
+        proof: Mapping[str, Any],
+        latest: Checkpoint,
+    ) -> dict[str, Any]:
+        """Return a result's receipt from a record, after verifying that `latest` covers it."""
+        inclusion, exchange_id = parse_inclusion_proof(proof), bytes.fromhex(result.exchange_id)
         if inclusion[1] != result.leaf_index:
             raise InvalidProof("the receipt has a different leaf index on the ledger")
-        tree, receipt = find_receipt(raw, exchange_id, inclusion, trust.ledger_ids)
+        ledger_ids = self._require_trust().ledger_ids
+        tree, receipt = find_receipt(from_base64(raw), exchange_id, inclusion, ledger_ids)
         if latest.tree_size < tree[0]:
             raise NodeBehind(latest.tree_size, tree[0])
         if not await self._is_consistent(tree, (latest.tree_size, latest.root)):
@@ -572,25 +618,47 @@ class AsyncClient:
             LedgerForked: It conflicts with the stored checkpoint.
             NodeBehind: It is older than the stored checkpoint.
         """
-        return await self._retry_on_lag(self._update_checkpoint)
+        return await self._retry_on_lag(self._fetch_checkpoint)
 
-    async def _update_checkpoint(self) -> Checkpoint:
+    async def _fetch_checkpoint(self) -> Checkpoint:
         self._require_trust()
-        # Without the lock, an older checkpoint could arrive after a newer one.
-        async with self._process_state().checkpoint_lock:
-            while True:
-                old = self._checkpoints.read()
-                note = await self._get("/v1/checkpoint")
-                new, anchor = await self._verify(partial(_confirm_checkpoint, note.content, old))
-                if needs_consistency_proof(old, new) and old is not None:
-                    before, after = (old.tree_size, old.root), (new.tree_size, new.root)
-                    if not await self._is_consistent(before, after):
-                        raise LedgerForked(
-                            f"the tree of {after[0]} leaves does not extend the stored one of "
-                            f"{before[0]}"
-                        )
-                if self._checkpoints.compare_and_swap(new, expected=old, anchor=anchor):
-                    return new
+        tree_size_min = self._read_tree_size()
+        return await self._accept_checkpoint(
+            (await self._get("/v1/checkpoint")).content, tree_size_min
+        )
+
+    async def _accept_checkpoint(
+        self, note: bytes, tree_size_min: int, prefixes: Prefixes | None = None
+    ) -> Checkpoint:
+        """Verify a signed checkpoint against the stored one, and store it if it is newer.
+
+        Responses arrive in any order. So a node is behind only if its checkpoint is older than the
+        one that was stored before the request. If another caller has stored a newer one since,
+        that must extend this one.
+
+        Args:
+            tree_size_min: That of the stored checkpoint before the request.
+            prefixes: Those of the checkpoint's tree, if they came with it.
+        """
+        while True:
+            new, anchor = await self._verify(partial(confirm_checkpoint, note, tree_size_min))
+            if prefixes is not None:
+                if prefixes.tree != (new.tree_size, new.root):
+                    raise InvalidProof("the subtrees do not lead to the certified root")
+                if self._latest_prefixes is None or self._latest_prefixes.tree < prefixes.tree:
+                    self._latest_prefixes = prefixes
+            stored = self._checkpoints.read()
+            earlier, later = sorted((stored or new, new), key=lambda each: each.tree_size)
+            before, after = (earlier.tree_size, earlier.root), (later.tree_size, later.root)
+            if needs_consistency_proof(earlier, later) and not await self._is_consistent(
+                before, after, prefixes
+            ):
+                raise LedgerForked(
+                    f"the tree of {after[0]} leaves does not extend the one of {before[0]}"
+                )
+            store = partial(self._checkpoints.compare_and_swap, new, expected=stored, anchor=anchor)
+            if later != new or await to_thread(store):
+                return new
 
     def _require_trust(self) -> TrustRoot:
         if self._trust is None:
@@ -600,28 +668,40 @@ class AsyncClient:
             )
         return self._trust
 
-    async def _verify[Result](self, check: Callable[[TrustRoot, list[Anchor]], Result]) -> Result:
+    async def _verify[Result](
+        self,
+        check: Callable[[TrustRoot, list[Anchor]], Result],
+        anchor_age_s_max: float = ANCHOR_AGE_MAX_S,
+    ) -> Result:
         """Run a verification against the node's voter chain and the anchors known before it.
 
         The chain is fetched again if it is old, lacks a voter change or lacks a consistency proof.
         """
-        trust = self._require_trust()
-        trusted = [trust.anchor, *self._trusted]
-        if stored := self._checkpoints.read_anchor():
-            trusted.append(stored)
-        with suppress(VoterMismatch, UnconfirmedProof):
-            result = check(trust, trusted)
-            if time.monotonic() < self._anchor_expiry_s:
-                return result
-        trust = TrustRoot(self._genesis, await self.get_voter_chain())
-        try:
-            result = check(trust, trusted)
-        except UnconfirmedProof as error:
-            trust = TrustRoot(self._genesis, await self.get_voter_chain(error.tree_size))
-            result = check(trust, trusted)
-        if trust.anchor.height >= self._require_trust().anchor.height:
-            self._trust, self._anchor_expiry_s = trust, time.monotonic() + ANCHOR_AGE_MAX_S
-        return result
+        fetched_s_min = monotonic() - anchor_age_s_max
+        if self._anchor_fetched_s > fetched_s_min:
+            with suppress(VoterMismatch, UnconfirmedProof):
+                return check(self._require_trust(), self._list_anchors())
+        # All callers find the chain outdated at the same time, and one of them fetches it.
+        async with self._process_state().voter_chain_lock:
+            known, trusted = self._require_trust(), self._list_anchors()
+            with suppress(VoterMismatch, UnconfirmedProof):
+                result = check(known, trusted)
+                if self._anchor_fetched_s > fetched_s_min:
+                    return result
+            fetched_s = monotonic()
+            trust = TrustRoot(self._genesis, await self.get_voter_chain())
+            try:
+                result = check(trust, trusted)
+            except UnconfirmedProof as error:
+                trust = TrustRoot(self._genesis, await self.get_voter_chain(error.tree_size))
+                result = check(trust, trusted)
+            if trust.anchor.height >= known.anchor.height:
+                self._trust, self._anchor_fetched_s = trust, fetched_s
+            return result
+
+    def _list_anchors(self) -> list[Anchor]:
+        stored = self._checkpoints.read_anchor()
+        return [self._require_trust().anchor, *self._trusted, *([stored] if stored else [])]
 
     async def _retry_on_lag[Result](self, request: Callable[[], Awaitable[Result]]) -> Result:
         """Run a request, and retry while it fails with an error that replication lag can cause."""
@@ -629,8 +709,7 @@ class AsyncClient:
             try:
                 return await request()
             except ConcordatError as error:
-                # `_send` has already used up the retries of a retryable error.
-                if error.code not in LAG_CODES or is_retryable(error):
+                if not _is_lag(error):
                     raise
             await sleep(LAG_DELAY_S)
         return await request()
@@ -866,8 +945,7 @@ class AsyncClient:
             UnconfirmedProof: Former voters signed it, and the node cannot prove it genuine.
             NewerVersion: Only a later version of this package can tell.
         """
-        self._anchor_expiry_s = 0.0
-        return await self._verify(partial(check_proof, read_text_file(proof)))
+        return await self._verify(partial(check_proof, read_text_file(proof)), anchor_age_s_max=0)
 
     async def _fetch_proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
         """Fetch a proof file. With a genesis file, verify that it proves the requested ID."""
@@ -879,10 +957,13 @@ class AsyncClient:
                 raise InvalidProof(f"it is not about the requested {kind}")
         return data
 
-    async def _is_consistent(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
-        """Return whether the node proves that tree `new` extends `old`. Both are (size, root)."""
+    async def _is_consistent(self, old: Tree, new: Tree, prefixes: Prefixes | None = None) -> bool:
+        """Return whether tree `new` extends `old`. Without a proof at hand, ask the node."""
         if old[0] >= new[0]:
             return old == new
+        for each in (prefixes, self._latest_prefixes):
+            if each is not None and each.tree == new and (root := each.find_root(old[0])):
+                return root == old[1]
         proof = await self._get_json("/v1/ledger/consistency", old=old[0], new=new[0])
         return is_consistent(old, new, array(from_base64, maximum=126)(proof.get("hashes")))
 
@@ -1245,11 +1326,6 @@ def _select_grant(
     return {"grant_id" if is_id else "dataset": dataset, "purpose": purpose, **used}
 
 
-def _confirm_checkpoint(
-    note: bytes, stored: Checkpoint | None, trust: TrustRoot, trusted: list[Anchor]
-) -> tuple[Checkpoint, Anchor]:
-    """Verify a node's signed checkpoint, and return it with the anchor that confirms it."""
-    checkpoint = verify_checkpoint(note, trust)
-    if stored is not None and checkpoint.tree_size < stored.tree_size:
-        raise NodeBehind(checkpoint.tree_size, stored.tree_size)
-    return checkpoint, trust.confirm(checkpoint, trusted)
+def _is_lag(error: ConcordatError) -> bool:
+    # `_send` has already used up the retries of a retryable error.
+    return error.code in LAG_CODES and not is_retryable(error)

@@ -7,8 +7,10 @@ import json
 import os
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from functools import lru_cache
 from pathlib import Path
+from threading import Lock
 from typing import Any
 
 from .encoding import array, members, natural, optional, parse_json
@@ -45,6 +47,7 @@ class CheckpointStore:
         """
         self._path = path
         self._content: Any = None
+        self._locks: dict[int, Lock] = {}  # by process, because a fork could copy one that is held
         self._ledger_id = ledger_id.hex()
         self._predecessor_ids = [predecessor_id.hex() for predecessor_id in predecessor_ids]
         self.read()
@@ -68,7 +71,7 @@ class CheckpointStore:
         if self._path is None:
             return self._content
         try:
-            stored = _FILE_FORMAT(parse_json(self._path.read_bytes(), bytes_max=16_384))
+            stored = _parse_file(self._path.read_bytes())
         except FileNotFoundError:
             return None
         except InvalidProof:
@@ -89,7 +92,7 @@ class CheckpointStore:
         """Store `new` and its trust anchor, if the stored checkpoint is still `expected`.
 
         Returns:
-            False if another process has stored a different checkpoint in the meantime.
+            False if another caller has stored a different checkpoint or a higher anchor meanwhile.
 
         Raises:
             ConcordatError: The file cannot be written.
@@ -103,16 +106,15 @@ class CheckpointStore:
             "root": new.root.hex(),
             "anchor": None if anchor is None else _encode_anchor(anchor),
         }
-        if self._path is None:
-            self._content = content
-            return True
-        temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(8)}")
         try:
-            with _locked(self._path.parent):
-                if self.read() != expected:
+            with (
+                self._locks.setdefault(os.getpid(), Lock()),
+                nullcontext() if self._path is None else _locked(self._path.parent),
+            ):
+                stored_anchor = self.read_anchor()
+                if self.read() != expected or _get_height(stored_anchor) > _get_height(anchor):
                     return False
-                temporary.write_text(json.dumps(content), encoding="ascii")
-                temporary.replace(self._path)
+                self._write(content)
         except OSError as error:
             raise ConcordatError(
                 f"The latest checkpoint cannot be stored: {error}.",
@@ -120,6 +122,23 @@ class CheckpointStore:
                 remedy="Set `checkpoint_file` to a path that the application can write to.",
             ) from None
         return True
+
+    def _write(self, content: dict[str, Any]) -> None:
+        if self._path is None:
+            self._content = content
+            return
+        temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(8)}")
+        temporary.write_text(json.dumps(content), encoding="ascii")
+        temporary.replace(self._path)
+
+
+def _get_height(anchor: Anchor | None) -> int:
+    return -1 if anchor is None else anchor.height
+
+
+@lru_cache(maxsize=4)
+def _parse_file(content: bytes) -> Any:
+    return _FILE_FORMAT(parse_json(content, bytes_max=16_384))
 
 
 def _encode_anchor(anchor: Anchor) -> dict[str, Any]:

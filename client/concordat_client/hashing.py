@@ -30,7 +30,8 @@ def leaf_hash(leaf: bytes) -> bytes:
     return digest(b"\x00", leaf)
 
 
-def _node_hash(left: bytes, right: bytes) -> bytes:
+def node_hash(left: bytes, right: bytes) -> bytes:
+    """Hash an inner node of a Merkle tree."""
     return digest(b"\x01", left, right)
 
 
@@ -66,11 +67,11 @@ def root_from_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) ->
         if last == 0:
             raise InvalidProof("a path is too long")
         if position % 2 or position == last:
-            current = _node_hash(sibling, current)
+            current = node_hash(sibling, current)
             while position % 2 == 0 and position:
                 position, last = position >> 1, last >> 1
         else:
-            current = _node_hash(current, sibling)
+            current = node_hash(current, sibling)
         position, last = position >> 1, last >> 1
     if last:
         raise InvalidProof("a path is too short")
@@ -102,11 +103,11 @@ def is_consistent(old: tuple[int, bytes], new: tuple[int, bytes], path: Sequence
         if last == 0:
             return False
         if position % 2 or position == last:
-            old_hash, new_hash = _node_hash(sibling, old_hash), _node_hash(sibling, new_hash)
+            old_hash, new_hash = node_hash(sibling, old_hash), node_hash(sibling, new_hash)
             while position % 2 == 0 and position:
                 position, last = position >> 1, last >> 1
         else:
-            new_hash = _node_hash(new_hash, sibling)
+            new_hash = node_hash(new_hash, sibling)
         position, last = position >> 1, last >> 1
     return last == 0 and (old_hash, new_hash) == (old_root, new_root)
 
@@ -131,7 +132,7 @@ def root_of_hashes(hashes: Sequence[bytes]) -> bytes:
     if len(hashes) == 1:
         return hashes[0]
     split = 1 << (len(hashes) - 1).bit_length() - 1
-    return _node_hash(root_of_hashes(hashes[:split]), root_of_hashes(hashes[split:]))
+    return node_hash(root_of_hashes(hashes[:split]), root_of_hashes(hashes[split:]))
 
 
 def _key_hash(key: bytes) -> bytes:

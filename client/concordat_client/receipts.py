@@ -8,6 +8,7 @@ The data has been released by then, so fields and values that a later version ad
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 from . import formats
@@ -22,23 +23,56 @@ from .encoding import (
     to_json_value,
     unpack,
 )
-from .errors import InvalidProof, NewerVersion
+from .errors import InvalidProof, NewerVersion, NodeBehind
 from .hashing import merkle_root, root_from_path
+from .prefixes import Prefixes
 from .proofs import receipt_facts
-from .trust import Checkpoint, Signer, TrustRoot, checkpoint_text
+from .trust import Anchor, Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024
+
+CACHE_SIZE = 8
+"""Verified checkpoints and records that are remembered. Concurrent lookups often share them."""
 
 _CHECKPOINT = re.compile(r"[^\n]+\n([1-9]\d{0,18})\n([^\n]+)\nheight ([1-9]\d{0,18})\n")
 
 
+def parse_attached_proof(proof: Any) -> tuple[bytes, Prefixes]:
+    """Return the signed note and the prefixes in the `proof` of an exchange's result.
+
+    Raises:
+        InvalidProof: The proof is malformed.
+    """
+    match proof:
+        case {"inclusion": dict(), "checkpoint": str(note), "subtrees": subtrees}:
+            return note.encode(errors="replace"), Prefixes(subtrees)
+    raise InvalidProof("the proof of the receipt is malformed")
+
+
+def confirm_checkpoint(
+    note: bytes, tree_size_min: int, trust: TrustRoot, trusted: Sequence[Anchor]
+) -> tuple[Checkpoint, Anchor]:
+    """Verify a node's signed checkpoint, and return it with the anchor that confirms it.
+
+    Raises:
+        InvalidProof: As for `verify_checkpoint`.
+        NodeBehind: Its tree is smaller than `tree_size_min`.
+        UnconfirmedProof: Former voters signed it.
+    """
+    checkpoint = verify_checkpoint(note[:NOTE_BYTES_MAX], trust)
+    if checkpoint.tree_size < tree_size_min:
+        raise NodeBehind(checkpoint.tree_size, tree_size_min)
+    return checkpoint, trust.confirm(checkpoint, trusted)
+
+
+@lru_cache(CACHE_SIZE)
 def verify_checkpoint(note: bytes, trust: TrustRoot) -> Checkpoint:
     """Parse a signed note (`GET /v1/checkpoint`), and verify that a quorum of voters signed it.
 
     Raises:
         InvalidProof: The note is malformed, belongs to another ledger or lacks a valid quorum.
     """
-    text, empty_line, lines = note[:NOTE_BYTES_MAX].partition(b"\n\n")
+    text, empty_line, lines = note.partition(b"\n\n")
     match = _CHECKPOINT.fullmatch(text.decode("ascii", errors="replace") + "\n")
     if not match or not empty_line:
         raise InvalidProof("the node's checkpoint is malformed")
@@ -114,23 +148,14 @@ def find_receipt(
     Raises:
         InvalidProof: The record is invalid or does not contain the receipt.
     """
-    leaf, attached = unpack(raw, array(optional(octets()), minimum=2, maximum=2))
-    if leaf is None or attached is None:
-        raise InvalidProof("the record's attachment is missing")
-    record = verify_record_signature(leaf, *ledger_ids, strict=False)
-    items = unpack(attached, array(octets(maximum=4096), minimum=1, maximum=10_000))
-    if record["kind"] != "exchange.receipts":
-        raise InvalidProof(f"a {record['kind']} record has no receipts")
-    start = 0
-    for line in ignore_unknown(unpack, record["body"], formats.RECEIPTS)["lines"]:
-        line_items = items[start : start + line["count"]]
-        start += line["count"]
-        for item in line_items:
+    leaf, record, lines = _verify_receipts_record(raw, tuple(ledger_ids))
+    for line, items, root in lines:
+        for item in items:
             if exchange_id not in item:  # others may be of a type that this version does not know
                 continue
             facts = receipt_facts(record, line, ignore_unknown(unpack, item, formats.RECEIPT))
             if facts["exchange_id"] == exchange_id:
-                if merkle_root(line_items) != line["items_root"]:
+                if root != line["items_root"]:
                     raise InvalidProof(
                         "the receipts do not match the root that the provider signed"
                     )
@@ -141,3 +166,23 @@ def find_receipt(
                     facts | extra
                 )
     raise InvalidProof(f"exchange {exchange_id.hex()} has no receipt in its record")
+
+
+@lru_cache(CACHE_SIZE)
+def _verify_receipts_record(
+    raw: bytes, ledger_ids: tuple[bytes, ...]
+) -> tuple[bytes, Any, list[tuple[Any, list[bytes], bytes]]]:
+    """Return the leaf, the record, and each line that has items, with them and their root."""
+    leaf, attached = unpack(raw, array(optional(octets()), minimum=2, maximum=2))
+    if leaf is None or attached is None:
+        raise InvalidProof("the record's attachment is missing")
+    record = verify_record_signature(leaf, *ledger_ids, strict=False)
+    items = unpack(attached, array(octets(maximum=4096), minimum=1, maximum=10_000))
+    if record["kind"] != "exchange.receipts":
+        raise InvalidProof(f"a {record['kind']} record has no receipts")
+    lines, start = [], 0
+    for line in ignore_unknown(unpack, record["body"], formats.RECEIPTS)["lines"]:
+        if line_items := items[start : start + line["count"]]:
+            lines.append((line, line_items, merkle_root(line_items)))
+        start += line["count"]
+    return leaf, record, lines

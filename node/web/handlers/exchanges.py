@@ -18,6 +18,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_choice import GrantSelector, choose_grant, retry_if_amended
 from node.web.handlers.officials import check_may_state_official
 from node.web.handlers.problems import Problem
+from node.web.handlers.receipt_proofs import build_receipt_proof
 from node.web.handlers.schemas.exchanges import ExchangeRequestBody, ExchangeResult
 from node.web.handlers.schemas.sharing import DryRunResult
 from node.web.handlers.scope import check_may_use
@@ -33,8 +34,13 @@ async def create_exchange(
     payload: ExchangeRequestBody,
     dry_run: bool = False,
     timeout_ms: int | None = None,
+    proof_from: int | None = None,
 ) -> ExchangeResult | DryRunResult:
-    """Fetch data under a grant. This node verifies the data against its certified receipt."""
+    """Fetch data under a grant. This node verifies the data against its certified receipt.
+
+    Args:
+        proof_from: The tree size of the client's checkpoint, if it wants a proof of the receipt.
+    """
     check_may_state_official(token, is_stated=payload.actor is not None, carrier="`actor`")
     if dry_run:
         await catch_up(department)  # no provider is asked that would know of a newer version
@@ -69,6 +75,9 @@ async def create_exchange(
     except ExchangeRefused as error:
         raise exchange_problem(department, grant_state.grant_id, error) from None
     page = await _first_page(department, received, token.name)
+    if proof_from is not None:
+        record_id = received.receipt.record_id
+        page.proof = await in_thread(build_receipt_proof, department, record_id, proof_from)
     _check_token(department, token, received)
     return page
 

@@ -27,7 +27,7 @@ from concordat_client import (
     synchronous,
 )
 from concordat_client.checkpoint_store import CheckpointStore
-from concordat_client.trust import Checkpoint
+from concordat_client.trust import Anchor, Checkpoint
 from conformance.verifiers.differential import VerifierComparison, flip_bits
 from support.dev_consortium import (
     ADA,
@@ -314,8 +314,28 @@ def test_client_waits_for_lagging_node(node: DevConsortium, tmp_path: Path) -> N
 
     with create_client(node, tmp_path / "seen", TamperingTransport("/checkpoint", late)) as client:
         client.get_checkpoint()
-        answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        assert answer.receipt and len(notes) >= 4
+        with create_client(node) as plain:
+            answer = plain.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+        assert client.verify_receipt(answer) and len(notes) >= 4
+
+
+def test_lookup_with_proof_of_lagging_node_is_verified_by_another(
+    node: DevConsortium, tmp_path: Path
+) -> None:
+    proofs = []
+
+    def late(content: bytes) -> bytes:
+        page = json.loads(content)
+        proofs.append(page["proof"])
+        return json.dumps(page | {"proof": proofs[0]}).encode()
+
+    with create_client(node, tmp_path / "seen", TamperingTransport("/exchanges", late)) as client:
+        ask = partial(client.exchange, node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+        ask()
+        with create_client(node, tmp_path / "seen") as other:
+            other.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+        answer = ask()
+    assert answer.receipt and answer.receipt["exchange_id"] == answer.exchange_id
 
 
 def test_node_with_forked_history_is_rejected(
@@ -560,6 +580,17 @@ def test_processes_sharing_checkpoint_file_agree_on_history(tmp_path: Path) -> N
     assert other.compare_and_swap(left, expected=first)
     assert not one.compare_and_swap(right, expected=first)
     assert one.read() == left
+
+
+@pytest.mark.parametrize("file", ["seen", None])
+def test_store_keeps_what_another_caller_has_stored(tmp_path: Path, file: str | None) -> None:
+    store = CheckpointStore(tmp_path / file if file else None, bytes(32))
+    first, second = Checkpoint(1, 1, bytes(32)), Checkpoint(2, 3, bytes(32))
+    lower, higher = (Anchor(height, ((bytes(32),),), 0) for height in (1, 2))
+    assert store.compare_and_swap(first, expected=None, anchor=higher)
+    assert not store.compare_and_swap(second, expected=None, anchor=higher)
+    assert not store.compare_and_swap(second, expected=first, anchor=lower)
+    assert (store.read(), store.read_anchor()) == (first, higher)
 
 
 def test_checkpoint_file_is_reset_for_successor_ledger(tmp_path: Path) -> None:

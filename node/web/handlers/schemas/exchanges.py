@@ -10,6 +10,7 @@ from node.web.handlers.schemas.sharing import (
     DatasetName,
     FieldName,
     Hex32,
+    InclusionView,
     RequestModel,
     ShortId,
     TermName,
@@ -52,6 +53,34 @@ class ExchangeRequestBody(GrantSelectionBody):
     actor: str | None = Field(None, min_length=1, max_length=200)
 
 
+class SubtreeRoots(BaseModel):
+    """Complete subtrees that cover a Merkle tree from left to right.
+
+    Attributes:
+        levels: A subtree of level n has 2^n leaves.
+        hashes: Their roots, in Base64.
+    """
+
+    levels: list[int]
+    hashes: list[str]
+
+
+class ReceiptProof(BaseModel):
+    """What a client needs to verify that a receipt is on the certified ledger.
+
+    Attributes:
+        raw: The signed bytes of the receipt's record with its attachment, in Base64.
+        inclusion: The record's inclusion proof in the checkpoint's tree.
+        checkpoint: The latest certificate as a signed note.
+        subtrees: They prove that the checkpoint extends the client's.
+    """
+
+    raw: str
+    inclusion: InclusionView
+    checkpoint: str
+    subtrees: SubtreeRoots
+
+
 class ExchangeResult(BaseModel):
     """Verified data, and the location of its receipt.
 
@@ -61,6 +90,7 @@ class ExchangeResult(BaseModel):
         next: `start` for the next page of a large result, under the same receipt.
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens its commitment to the fields and the query.
+        proof: Only in the first page, if the request has the header `Concordat-Proof-From`.
     """
 
     exchange_id: Hex32
@@ -75,6 +105,7 @@ class ExchangeResult(BaseModel):
     next: int | None = None
     response_blinding: Hex32
     request_blinding: Hex32
+    proof: ReceiptProof | None = Field(default=None, exclude_if=lambda proof: proof is None)
 
 
 class ExchangeFailure(BaseModel):

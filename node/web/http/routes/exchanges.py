@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, Path, Query, Request, Response
+from fastapi import APIRouter, Header, Path, Query, Request, Response
 
 from node.gateway.exchange.openings import build_bundle_openings
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
@@ -29,6 +29,16 @@ router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRo
 TimeoutQuery = Annotated[
     int | None, Query(ge=100, le=600_000, description="deadline for the provider, in milliseconds")
 ]
+# Not a query parameter, because a node of 0.5.0 would refuse the request.
+ProofFromHeader = Annotated[
+    int | None,
+    Header(
+        alias="Concordat-Proof-From",
+        ge=0,
+        lt=2**63,
+        description="adds a proof of the receipt: the tree size of the client's checkpoint, or 0",
+    ),
+]
 
 
 @router.post("")
@@ -38,12 +48,15 @@ async def create_exchange(
     payload: ExchangeRequestBody,
     dry_run: DryRunQuery = False,
     timeout_ms: TimeoutQuery = None,
+    proof_from: ProofFromHeader = None,
 ) -> ExchangeResult | DryRunResult:
     """Fetch data under a grant. This node verifies the data against its certified receipt.
 
     Every request is a new exchange with its own receipt. An `Idempotency-Key` has no effect.
     """
-    return await exchanges.create_exchange(department, token, payload, dry_run, timeout_ms)
+    return await exchanges.create_exchange(
+        department, token, payload, dry_run, timeout_ms, proof_from
+    )
 
 
 @router.get("")
