@@ -5,6 +5,7 @@ dataset and description. Each lookup is about another resident, so no cache of t
 """
 
 import asyncio
+import csv
 import itertools
 import sqlite3
 import time
@@ -39,10 +40,10 @@ ROUNDS = 4
 ROUND_S = 1.5
 """Each client runs for `ROUNDS` rounds of this length. The two take turns to go first."""
 
-LIST_S_MAX = 60
-"""Time after which `look_up` is stopped. Its rate is then that of the numbers so far."""
+LIST_S_MAX = 15
+"""Time after which a call of `look_up` is stopped. Its rate is then that of the numbers so far."""
 
-OTHER_NAME = "欧阳" * 400
+OTHER_NAME = "欧阳" * 40
 """The other shape has this name in every row, in SQLite, and two rows for each resident."""
 
 
@@ -154,7 +155,7 @@ class _Application:
 
 
 @contextmanager
-def _share_register(consortium: Consortium, *modes: str) -> Iterator[_Application]:
+def _share_register(consortium: Consortium) -> Iterator[_Application]:
     directory, provider = consortium.directory, consortium.cluster[PROVIDER]
     is_other_shape = consortium.settings.is_other_shape
     database = (
@@ -165,13 +166,12 @@ def _share_register(consortium: Consortium, *modes: str) -> Iterator[_Applicatio
     with database as register:
         if is_other_shape:
             with closing(sqlite3.connect(directory / "residents.db")) as table, table:
-                table.execute("DELETE FROM residents WHERE rowid > 50000")
                 table.execute("UPDATE residents SET name = ?", [OTHER_NAME])
                 table.execute("INSERT INTO residents SELECT * FROM residents")
         consortium.cluster.add_source(PROVIDER, register.source)
         provider.client("steward").post("/v1/sources/reload", {})
         provider.client("steward").post("/v1/datasets", DATASET)
-        consortium.grant("residents", FIELDS, *modes, description=TERMS["description"])
+        consortium.grant("residents", FIELDS, "lookup", description=TERMS["description"])
         yield _Application(consortium, register.name)
 
 
@@ -192,7 +192,7 @@ def _report_lookups(name: str, size: str, *usages: _Usage) -> Iterator[FeatureCo
 def measure_async(consortium: Consortium) -> Iterator[FeatureCost]:
     """Lookups of one `AsyncClient` in several tasks."""
     round_s = ROUND_S / consortium.settings.feature_divisor
-    with _share_register(consortium, "lookup") as application, asyncio.Runner() as runner:
+    with _share_register(consortium) as application, asyncio.Runner() as runner:
 
         def run(client: AsyncClient, callers: int, seconds: float) -> int:
             return runner.run(application.run_tasks(client, callers, seconds))
@@ -212,7 +212,7 @@ def measure_async(consortium: Consortium) -> Iterator[FeatureCost]:
 def measure_sync(consortium: Consortium) -> Iterator[FeatureCost]:
     """Lookups of one `Client` in several threads."""
     round_s = ROUND_S / consortium.settings.feature_divisor
-    with _share_register(consortium, "lookup") as application:
+    with _share_register(consortium) as application:
         run = application.run_threads
         clients = [application.connect(is_verified=each) for each in (True, False)]
         for callers in CALLERS:
@@ -227,15 +227,15 @@ def measure_sync(consortium: Consortium) -> Iterator[FeatureCost]:
 
 
 def measure_lists(consortium: Consortium) -> Iterator[FeatureCost]:
-    """`look_up` of many numbers, and an export of the whole register."""
+    """`look_up` of many numbers."""
     with (
-        _share_register(consortium, "export", "lookup") as application,
+        _share_register(consortium) as application,
         application.connect(is_verified=True) as verified,
         application.connect(is_verified=False) as plain,
     ):
 
         def look_up(client: Client, count: int) -> int:
-            deadline_s = time.perf_counter() + LIST_S_MAX / 2
+            deadline_s = time.perf_counter() + LIST_S_MAX
             rows = [application.take_resident() for _ in range(count)]
             results = client.look_up(NAME, [row[1] for row in rows], **TERMS)
             for done, (row, result) in enumerate(zip(rows, results, strict=True), start=1):
@@ -244,18 +244,52 @@ def measure_lists(consortium: Consortium) -> Iterator[FeatureCost]:
                     return done
             return count
 
-        def export(client: Client) -> int:
-            return client.export(NAME, consortium.directory / "copy.parquet", **TERMS).rows
-
         for client in (verified, plain):
             look_up(client, 10)
-        for count, rounds in zip(consortium.get_sizes(1_000, 10_000), (4, 1), strict=True):
+        for count, rounds in zip(consortium.get_sizes(1_000, 10_000), (4, 2), strict=True):
             actions = partial(look_up, verified, count), partial(look_up, plain, count)
             usages = application.compare(*actions, rounds)
             yield from _report("look_up", "number", f"{count:,} numbers", *usages)
-        rows = export(plain)
-        usages = application.compare(partial(export, verified), partial(export, plain), 2)
-        yield from _report("export", "row", f"{rows:,} rows", *usages)
 
 
-ROWS = {"client-async": measure_async, "client-sync": measure_sync, "client-lists": measure_lists}
+def measure_results(consortium: Consortium) -> Iterator[FeatureCost]:
+    """Searches with many rows, of which the larger has two pages, and an export."""
+    small, large = consortium.get_sizes(1_000, 10_000)
+    text = OTHER_NAME * 2 if consortium.settings.is_other_shape else "Example Street " * 32
+    path = consortium.directory / "notices.csv"
+    with path.open("w", encoding="utf-8", newline="") as file:
+        rows = ([index, f"{text}{index}"] for index in range(large))
+        csv.writer(file).writerows([["position", "notice"], *rows])
+    consortium.add_dataset(path, subject=None)
+    terms = {"description": TERMS["description"]}
+    consortium.grant("notices", ["notice", "position"], "export", "search", **terms)
+    application, name = _Application(consortium, "CSV"), f"{PROVIDER}/notices"
+
+    def search(client: Client, count: int) -> int:
+        result = client.exchange(name, query={"where": {"position": {"<": count}}}, **TERMS)
+        if {row["notice"] for row in result} != {f"{text}{index}" for index in range(count)}:
+            raise RuntimeError("wrong rows")
+        return 1
+
+    def export(client: Client, count: int) -> int:
+        if client.export(name, consortium.directory / "copy.csv", **TERMS).rows != count:
+            raise RuntimeError("wrong number of rows")
+        return 1
+
+    with (
+        application.connect(is_verified=True) as verified,
+        application.connect(is_verified=False) as plain,
+    ):
+        for request, count in ((search, small), (search, large), (export, large)):
+            actions = partial(request, verified, count), partial(request, plain, count)
+            application.compare(*actions, 1)
+            usages = application.compare(*actions, 2 * ROUNDS)
+            yield from _report(f"Client, {request.__name__}", "result", f"{count:,} rows", *usages)
+
+
+ROWS = {
+    "client-async": measure_async,
+    "client-sync": measure_sync,
+    "client-lists": measure_lists,
+    "client-results": measure_results,
+}
