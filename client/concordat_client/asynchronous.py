@@ -962,7 +962,7 @@ class AsyncClient:
         if old[0] >= new[0]:
             return old == new
         for each in (prefixes, self._latest_prefixes):
-            if each is not None and each.tree == new and (root := each.find_root(old[0])):
+            if each and each.find_root(new[0]) == new[1] and (root := each.find_root(old[0])):
                 return root == old[1]
         proof = await self._get_json("/v1/ledger/consistency", old=old[0], new=new[0])
         return is_consistent(old, new, array(from_base64, maximum=126)(proof.get("hashes")))

@@ -31,7 +31,7 @@ from .trust import Anchor, Checkpoint, Signer, TrustRoot, checkpoint_text
 
 NOTE_BYTES_MAX = 1024 * 1024
 
-CACHE_SIZE = 8
+CACHE_SIZE = 16
 """Verified checkpoints and records that are remembered. Concurrent lookups often share them."""
 
 _CHECKPOINT = re.compile(r"[^\n]+\n([1-9]\d{0,18})\n([^\n]+)\nheight ([1-9]\d{0,18})\n")
