@@ -18,7 +18,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 from weakref import WeakValueDictionary
 
 import duckdb
@@ -51,17 +51,14 @@ from node.gateway.sources.base import (
     required_fields,
 )
 from node.gateway.sources.casts import (
-    build_cast,
-    build_match,
-    can_cast,
-    list_exact_keys,
     select_losslessly,
 )
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
-from node.gateway.sources.file_checks import ColumnReport, EditionFault
-from node.gateway.sources.file_filters import NUMBER_TYPES, Clause, push_down
+from node.gateway.sources.file_checks import ColumnReport
+from node.gateway.sources.file_filters import NUMBER_TYPES
+from node.gateway.sources.file_statements import Findings, build_clause, build_order
 from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
     ColumnFault,
@@ -91,20 +88,6 @@ FIELD_SETS_MAX = 16
 """For how many sets of fields an edition's findings are cached. A dataset has one."""
 
 
-class _Findings(NamedTuple):
-    """The result of examining an edition for a set of fields.
-
-    Attributes:
-        reports: For the fields that have a column, by name.
-        notations: With the scans of the subject fields.
-    """
-
-    reports: Mapping[str, ColumnReport]
-    notations: Notations
-    fault: EditionFault | None
-    has_rows: bool
-
-
 @dataclass
 class _OpenFile:
     """An edition, with what is known about it."""
@@ -116,7 +99,7 @@ class _OpenFile:
     reports: LRUCache[object, ColumnReport] = field(
         default_factory=lambda: LRUCache(4 * FIELDS_MAX)
     )
-    findings: LRUCache[object, _Findings] = field(default_factory=lambda: LRUCache(FIELD_SETS_MAX))
+    findings: LRUCache[object, Findings] = field(default_factory=lambda: LRUCache(FIELD_SETS_MAX))
 
 
 class _FaultyCell(UnconvertibleText):
@@ -223,7 +206,7 @@ class FileSource(Source):
             clauses = [
                 None
                 if each.field.name in faulty
-                else _push_down(each, columns[each.field.name], findings.notations)
+                else build_clause(each, columns[each.field.name], findings.notations)
                 for each in query.conditions
             ]
             pushed = [clause for clause in clauses if clause is not None]
@@ -233,7 +216,7 @@ class FileSource(Source):
             outputs = ", ".join([*selected, "number"])
             statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
             if query.sorted_rows_max:
-                statement += f" ORDER BY {_build_order(required, columns, findings)}"
+                statement += f" ORDER BY {build_order(required, columns, findings)}"
             is_exact = all(c and c.is_exact and not self.notations.null_values for c in clauses)
             if limit := choose_row_limit(query, rows_max, is_exact=is_exact):
                 statement += " LIMIT ?"
@@ -390,7 +373,7 @@ class FileSource(Source):
 
     def _check_edition(
         self, file: _OpenFile, required: Sequence[SourceField], query: Query
-    ) -> _Findings:
+    ) -> Findings:
         """Return an edition's findings. Raises SourceDataError if it must not serve the query."""
         fields = {each.name: each for each in (*query.published, *required)}
         findings = self._examine(file, tuple(fields.values()))
@@ -409,7 +392,7 @@ class FileSource(Source):
         number_columns.check_columns(self.name, query, findings.notations)
         return findings
 
-    def _examine(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> _Findings:
+    def _examine(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> Findings:
         key = fields, self._settings_key
         with file.lock:
             if (findings := file.findings.get(key)) is None:
@@ -419,7 +402,7 @@ class FileSource(Source):
                         reports[each] = self._examine_column(file, each)
                 scans = {k.name: v.identifiers for k, v in reports.items() if v.identifiers}
                 fetch = partial(_fetch_row, file)
-                findings = file.findings[key] = _Findings(
+                findings = file.findings[key] = Findings(
                     {each.name: report for each, report in reports.items()},
                     replace(self.notations, identifier_columns=scans),
                     file_checks.find_edition_fault(fetch, file.table, reports, self._traits),
@@ -468,7 +451,7 @@ class FileSource(Source):
             yield ColumnScan(skipped, (row[0] for row in rows))
 
     def _get_columns(
-        self, file: _OpenFile, findings: _Findings, fields: Sequence[SourceField]
+        self, file: _OpenFile, findings: Findings, fields: Sequence[SourceField]
     ) -> dict[str, SnapshotColumn]:
         """Return how to read each field. Raises SourceDataError for one that has no report."""
         return {
@@ -660,40 +643,3 @@ def _read_write_state(handle: FileHandle) -> tuple[int, int]:
 def _mark_faulty_cells(faulty: Sequence[set[str | None]], row: Sequence[object]) -> list[object]:
     cells = zip(row, faulty, strict=False)
     return [*(_FaultyCell(cell) if cell in texts else cell for cell, texts in cells), row[-1]]
-
-
-def _build_order(
-    fields: Sequence[SourceField], columns: Mapping[str, SnapshotColumn], findings: _Findings
-) -> str:
-    """Order by the values, invalid ones last, and then by the cells, which tell those apart."""
-    keys, cells = [], []
-    for each in fields:
-        column, report = columns[each.name], findings.reports.get(each.name)
-        cell = f"CAST({column.sql} AS VARCHAR)"
-        if not can_cast(each, column):
-            keys.append(cell)
-            continue
-        may_be_invalid = report is None or report.mismatch is not None
-        may_be_rounded = may_be_invalid and findings.notations.may_be_rounded
-        cast = build_cast(
-            each, column, null_values=column.null_values, may_be_rounded=may_be_rounded
-        )
-        if may_be_invalid:
-            keys.append(f"if({cast.value} IS NULL, NOT {cast.is_null}, false)")
-            cells.append(cell)
-        keys += list_exact_keys(each, cast.value)
-    return ", ".join(f"{key} NULLS FIRST" for key in keys + cells)
-
-
-def _push_down(condition: Condition, column: SnapshotColumn, notations: Notations) -> Clause | None:
-    may_be_rounded = notations.may_be_rounded
-    if not condition.tests_null:
-        return push_down(notations.expand_spellings(condition), column, may_be_rounded)
-    # Placeholders are spelled as Python spells a time, which DuckDB does not.
-    if not can_cast(condition.field, column) or any(":" in each for each in column.null_values):
-        return None
-    cast = build_cast(
-        condition.field, column, null_values=column.null_values, may_be_rounded=may_be_rounded
-    )
-    # An invalid value may be an undeclared placeholder, so it is read, and fails the query.
-    return Clause(f"coalesce({build_match(condition, cast)}, true)", ())
