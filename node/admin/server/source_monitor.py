@@ -33,7 +33,7 @@ from node.web.handlers.context import DepartmentContext
 POLL_INTERVAL_S = 10.0
 """Interval between polls for sources that are new, changed or due for a retry.
 
-The check also scans a large new file before the first request needs it.
+The check also loads and indexes a large new file before the first request needs it.
 """
 
 BACKOFF_MAX_S = 600.0
@@ -285,6 +285,7 @@ class SourceMonitor:
         if last is not None and now_s() < last.next_check_s:
             return
         was_healthy = last is not None and last.is_healthy  # connecting is then enough
+        await run_in_thread(source.prepare, fields)
         errors = await run_in_thread(
             find_source_errors, name, source, () if was_healthy else fields
         )

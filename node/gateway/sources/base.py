@@ -510,6 +510,9 @@ class Source(ABC):
         """Return a value that changes when the source is modified, or None if unknown."""
         return None
 
+    def prepare(self, published: Sequence[SourceField]) -> None:  # noqa: B027 - only files need it
+        """Get ready for the requests to a dataset with these fields. Does not block."""
+
     def drop_edition(self) -> None:  # noqa: B027 - only files have editions
         """Read the file again before serving it. Does not block."""
 

@@ -175,6 +175,10 @@ UNSUPPORTED_TYPES = {
 """The types of columns that cannot be read, each with the reason and the remedy."""
 
 
+INDEX_SCAN_ROWS_MAX = 50_000
+"""DuckDB scans a table if its index finds more rows. Its default is too low for 1,000 persons."""
+
+
 def quote_literal(text: object) -> str:
     """Return a DuckDB string literal, for text that cannot be bound as a parameter."""
     parts = ["'" + part.replace("'", "''") + "'" for part in str(text).split("\0")]
@@ -195,6 +199,7 @@ def create_database(
             "autoinstall_known_extensions": "false",
             "autoload_known_extensions": "false",
             "enable_external_file_cache": "false",
+            "index_scan_max_count": str(INDEX_SCAN_ROWS_MAX),
             "temp_directory": "",
             "threads": "1",
         },

@@ -1,9 +1,10 @@
 """A source backed by a CSV, Parquet or JSON file or a spreadsheet.
 
-Parquet is read in place. Any other format is parsed once per edition (`editions`), and kept in
-memory. No edition is served before `file_checks` has examined it. Conditions are pushed down to
-DuckDB, with extensions and other file access disabled, and `convert_and_filter` evaluates them
-again. Errors give the location of a problem, but never the file's content.
+Parquet is read as it is. Any other format is parsed once per edition (`editions`), and kept in
+memory. No edition is served before `file_checks` has examined it, and lookups use `file_indexes`.
+Conditions are pushed down to DuckDB, with extensions and other file access disabled, and
+`convert_and_filter` evaluates them again. Errors give the location of a problem, but never the
+file's content.
 """
 
 from __future__ import annotations
@@ -13,21 +14,23 @@ import os
 import stat
 import threading
 import time
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 import duckdb
+import structlog
 from cachetools import LRUCache
 
 from common.identifiers import BLANKS
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import FIELDS_MAX, Condition, Query, QueryRefused, SourceField
-from node.gateway.sources import csv_files, file_checks, number_columns
+from node.gateway.sources import csv_files, file_checks, file_indexes, number_columns
 from node.gateway.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -50,15 +53,14 @@ from node.gateway.sources.base import (
     get_codec,
     required_fields,
 )
-from node.gateway.sources.casts import (
-    select_losslessly,
-)
+from node.gateway.sources.casts import can_cast, select_losslessly
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
 from node.gateway.sources.file_checks import ColumnReport
-from node.gateway.sources.file_filters import NUMBER_TYPES
-from node.gateway.sources.file_statements import Findings, build_clause, build_order
+from node.gateway.sources.file_filters import NUMBER_TYPES, Clause
+from node.gateway.sources.file_indexes import FileIndex, Relation
+from node.gateway.sources.file_statements import Findings, build_clause, build_order, list_keys
 from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
     ColumnFault,
@@ -81,25 +83,46 @@ from node.gateway.sources.subject_fields import (
     IdentifierColumn,
     check_numeric_lookups,
 )
+from node.system.threads import start_daemon_thread
 
 DESCRIBE_TIMEOUT_S = 60.0
 
 FIELD_SETS_MAX = 16
 """For how many sets of fields an edition's findings are cached. A dataset has one."""
 
+log = structlog.get_logger("concordat")
 
-@dataclass
+
+@dataclass(eq=False)
 class _OpenFile:
     """An edition, with what is known about it."""
 
     table: FileTable
     database: duckdb.DuckDBPyConnection
     written: tuple[int, int]
-    lock: threading.RLock = field(default_factory=threading.RLock)
     reports: LRUCache[object, ColumnReport] = field(
         default_factory=lambda: LRUCache(4 * FIELDS_MAX)
     )
     findings: LRUCache[object, Findings] = field(default_factory=lambda: LRUCache(FIELD_SETS_MAX))
+    is_numeric: LRUCache[object, bool] = field(default_factory=lambda: LRUCache(FIELDS_MAX))
+    _cache_lock: threading.Lock = field(default_factory=threading.Lock)
+    _scan_lock: threading.RLock = field(default_factory=threading.RLock)
+
+    def recall[Result](
+        self, cache: LRUCache[object, Result], key: object, scan: Callable[[], Result]
+    ) -> Result:
+        """Return a scan's result, and run it only once. A cached one waits for no other scan."""
+        with self._cache_lock:
+            if key in cache:
+                return cache[key]
+        with self._scan_lock:
+            with self._cache_lock:
+                if key in cache:
+                    return cache[key]
+            result = scan()
+            with self._cache_lock:
+                cache[key] = result
+            return result
 
 
 class _FaultyCell(UnconvertibleText):
@@ -110,6 +133,9 @@ class _FaultyCell(UnconvertibleText):
 
 _LOADERS: WeakValueDictionary[object, EditionLoader[_OpenFile]] = WeakValueDictionary()
 """The files that any source has open, so that reloading the configuration parses none again."""
+
+_SOURCES: WeakSet[FileSource] = WeakSet()
+"""The open sources. A new edition is prepared for all that share its loader."""
 
 
 class FileSource(Source):
@@ -166,16 +192,24 @@ class FileSource(Source):
         self.notations = replace(notations, may_be_rounded=file_format not in ("parquet", "json"))
         self._traits = FileTraits(headings, other_sheets, final_line_break, keys, filled_fields)
         self._settings_key = repr((self._columns, self.notations, self._traits))
-        self._published: Sequence[SourceField] = ()
+        self._published: tuple[SourceField, ...] = ()
+        self._indexes: WeakKeyDictionary[_OpenFile, Future[FileIndex | None]] = WeakKeyDictionary()
+        self._index_lock = threading.Lock()
         self._loader: EditionLoader[_OpenFile] | None = None
         self._get_loader()  # A reload soon closes the source that holds the loaded file.
 
+    def prepare(self, published: Sequence[SourceField]) -> None:
+        """Have each edition examined and indexed for these fields, from the next read on."""
+        with self._index_lock:
+            if tuple(published) != self._published:
+                self._published, self._indexes = tuple(published), WeakKeyDictionary()
+
     def check_query(self, query: Query, *, timeout_s: float) -> None:
         """Load and examine the file, so that a missing or invalid one uses up no grant."""
-        self._published = query.published
+        self.prepare(query.published)
         with self._open(timeout_s) as file:
             self._check_edition(file, (), query)
-            check_numeric_lookups(query, lambda field: self._is_numeric(file, field, timeout_s))
+            check_numeric_lookups(query, partial(self._is_numeric, file))
         for condition in query.conditions:
             texts = condition.without_null().operands if condition.field.type == "text" else ()
             if any(text != text.strip(BLANKS) for text in texts):
@@ -206,22 +240,26 @@ class FileSource(Source):
             clauses = [
                 None
                 if each.field.name in faulty
-                else build_clause(each, columns[each.field.name], findings.notations)
+                else build_clause(each, columns[each.field.name], findings, query)
                 for each in query.conditions
             ]
             pushed = [clause for clause in clauses if clause is not None]
             where = " AND ".join(f"({clause.sql})" for clause in pushed) or "true"
-            values = [value for clause in pushed for value in clause.parameters]
+            relation = self._narrow(file, findings, required, pushed)
+            values = [
+                *relation.parameters,
+                *(value for each in pushed for value in each.parameters),
+            ]
             selected = [select_losslessly(field, columns[field.name]) for field in required]
             outputs = ", ".join([*selected, "number"])
-            statement = f"FROM {file.table.relation} SELECT {outputs} WHERE {where}"
+            statement = f"FROM {relation.sql} SELECT {outputs} WHERE {where}"
             if query.sorted_rows_max:
                 statement += f" ORDER BY {build_order(required, columns, findings)}"
             is_exact = all(c and c.is_exact and not self.notations.null_values for c in clauses)
             if limit := choose_row_limit(query, rows_max, is_exact=is_exact):
                 statement += " LIMIT ?"
                 values.append(limit)
-            with _connect(file, timeout_s) as connection:
+            with _connect(relation.database, timeout_s) as connection:
                 deadline_s = time.monotonic() + timeout_s
                 rows = self._iter_rows(connection.execute(statement, values), file)
                 if faulty:
@@ -280,7 +318,7 @@ class FileSource(Source):
         Raises:
             SourceDataError, SourceUnavailable: The column cannot be read.
         """
-        with self._open() as file, _connect(file, DESCRIBE_TIMEOUT_S) as cursor:
+        with self._open() as file, _connect(file.database, DESCRIBE_TIMEOUT_S) as cursor:
             index = self._find_column(file.table, field)
             is_typed = f"n{index}" if file.table.has_typed_cells else "false"
             columns = f"c{index}::VARCHAR AS value, {is_typed} AS is_typed, number"
@@ -310,7 +348,7 @@ class FileSource(Source):
 
     def check_access(self) -> None:
         """Check that the file has a header and the configured columns."""
-        with self._open() as file, _connect(file, PROBE_TIMEOUT_S) as connection:
+        with self._open() as file, _connect(file.database, PROBE_TIMEOUT_S) as connection:
             connection.execute(f"FROM {file.table.relation} SELECT 1 LIMIT 1").fetchall()
             for name in self._columns:
                 self._find_column(file.table, name)
@@ -368,7 +406,8 @@ class FileSource(Source):
         self._get_loader().drop()
 
     def close(self) -> None:
-        """Drop the in-memory database. It is freed after the last read that uses it."""
+        """Drop the in-memory databases. They are freed after the last read that uses them."""
+        self.prepare(())
         self._loader = None
 
     def _check_edition(
@@ -390,50 +429,100 @@ class FileSource(Source):
         if not self.may_be_empty and not (any(filled) if filled else findings.has_rows):
             raise EmptySource(self.name)
         number_columns.check_columns(self.name, query, findings.notations)
+        self._start_indexing(file)
         return findings
 
-    def _examine(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> Findings:
-        key = fields, self._settings_key
-        with file.lock:
-            if (findings := file.findings.get(key)) is None:
-                reports = {}
-                for each in fields:
-                    with suppress(SourceDataError):  # It fails the requests that need the column.
-                        reports[each] = self._examine_column(file, each)
-                scans = {k.name: v.identifiers for k, v in reports.items() if v.identifiers}
-                fetch = partial(_fetch_row, file)
-                findings = file.findings[key] = Findings(
-                    {each.name: report for each, report in reports.items()},
-                    replace(self.notations, identifier_columns=scans),
-                    file_checks.find_edition_fault(fetch, file.table, reports, self._traits),
-                    has_rows=bool(fetch("1 LIMIT 1")),
+    def _narrow(
+        self,
+        file: _OpenFile,
+        findings: Findings,
+        required: Sequence[SourceField],
+        clauses: Sequence[Clause],
+    ) -> Relation:
+        """Return the rows to which to apply the clauses. No request waits for an index."""
+        searches = [clause.search for clause in clauses if clause.search]
+        columns = [findings.reports[each.name].index for each in required]
+        building = self._start_indexing(file)
+        index = building.result() if building and building.done() else None
+        rows = index.narrow(searches, columns) if index else None
+        return rows or Relation(file.database, file.table.relation)
+
+    def _start_indexing(self, file: _OpenFile) -> Future[FileIndex | None] | None:
+        with self._index_lock:
+            if self._published and file not in self._indexes:
+                self._indexes[file] = start_daemon_thread(self._index, file, self._published)
+            return self._indexes.get(file)
+
+    def _index(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> FileIndex | None:
+        """Examine an edition, and index it if it is large. Requests report what is wrong."""
+        try:
+            findings = self._examine(file, fields)
+            rows = max((each.rows for each in findings.reports.values()), default=0)
+            if findings.fault or rows < file_indexes.INDEXED_ROWS_MIN:
+                return None
+            if subjects := [each for each in fields if each.is_subject]:
+                keys = list(list_keys(subjects, findings))
+            else:
+                keys = file_indexes.guess_keys(
+                    partial(_fetch_row, file), list_keys(fields, findings)
                 )
-            return findings
+            columns = {each.index for each in findings.reports.values()}
+            return file_indexes.build_index(file.table, columns, keys) if keys else None
+        except file_indexes.IndexTooLarge:
+            log.warning(
+                "a file is too large to index, so each lookup scans it; use a database instead",
+                source=self.name,
+                index_bytes_max=file_indexes.INDEX_BYTES_MAX,
+            )
+        except Exception as error:  # noqa: BLE001 - a scan still works; the text may quote the file
+            log.warning("could not index a file", source=self.name, error=type(error).__name__)
+        return None
+
+    def _examine(self, file: _OpenFile, fields: tuple[SourceField, ...]) -> Findings:
+        def examine() -> Findings:
+            reports = {}
+            for each in fields:
+                with suppress(SourceDataError):  # It fails the requests that need the column.
+                    reports[each] = self._examine_column(file, each)
+            scans = {k.name: v.identifiers for k, v in reports.items() if v.identifiers}
+            fetch = partial(_fetch_row, file)
+            return Findings(
+                {each.name: report for each, report in reports.items()},
+                replace(self.notations, identifier_columns=scans),
+                file_checks.find_edition_fault(fetch, file.table, reports, self._traits),
+                has_rows=bool(fetch("1 LIMIT 1")),
+                has_valid_cells=all(
+                    can_cast(k, v.column) and not v.mismatch for k, v in reports.items()
+                ),
+            )
+
+        return file.recall(file.findings, (fields, self._settings_key), examine)
 
     def _examine_column(self, file: _OpenFile, field: SourceField) -> ColumnReport:
         column = self._find_field(file.table, field)
-        key = field, column, self.notations.code_widths.get(field.name)
-        with file.lock:
-            if (report := file.reports.get(key)) is None:
-                index = self._find_column(file.table, field.name)
-                report = file_checks.examine_column(
-                    partial(_fetch_row, file),
-                    file.table,
-                    index,
-                    field,
-                    column,
-                    self.notations,
-                    self._columns.values(),
-                )
-                if field.is_subject:
-                    scan = partial(self._scan, file, select_losslessly(field, report.column))
-                    found = number_columns.scan_identifiers(scan, field, self.notations)
-                    column = replace(report.column, zeros_max=found.zeros_max)
-                    report = replace(report, column=column, identifiers=found)
-                for fault in self._list_faults(file.table, field)[:1]:
-                    report = replace(report, mismatch=FieldMismatch(fault.message, is_cell=True))
-                file.reports[key] = report
+
+        def examine() -> ColumnReport:
+            index = self._find_column(file.table, field.name)
+            report = file_checks.examine_column(
+                partial(_fetch_row, file),
+                file.table,
+                index,
+                field,
+                column,
+                self.notations,
+                self._columns.values(),
+            )
+            if field.is_subject:
+                scan = partial(self._scan, file, select_losslessly(field, report.column))
+                found = number_columns.scan_identifiers(scan, field, self.notations)
+                scanned = replace(report.column, zeros_max=found.zeros_max)
+                report = replace(report, column=scanned, identifiers=found)
+            for fault in self._list_faults(file.table, field)[:1]:
+                report = replace(report, mismatch=FieldMismatch(fault.message, is_cell=True))
             return report
+
+        key = field, column, self.notations.code_widths.get(field.name)
+        return file.recall(file.reports, key, examine)
 
     @contextmanager
     def _scan(
@@ -446,7 +535,7 @@ class FileSource(Source):
             limit = 0 if skipped == filled else limit
         select = f"FROM {file.table.relation} SELECT {cell} WHERE {cell} IS NOT NULL"
         select += f" AND NOT {has_shape}" + ("" if limit is None else f" LIMIT {limit}")
-        with _connect(file, SCAN_TIMEOUT_S) as connection:
+        with _connect(file.database, SCAN_TIMEOUT_S) as connection:
             rows = self._iter_rows(connection.execute(select), file)
             yield ColumnScan(skipped, (row[0] for row in rows))
 
@@ -480,16 +569,15 @@ class FileSource(Source):
         null_values = self.notations.get_null_values(field)
         return [fault for fault in faults if fault.placeholder not in null_values]
 
-    def _is_numeric(self, file: _OpenFile, field: SourceField, timeout_s: float) -> bool:
+    def _is_numeric(self, file: _OpenFile, field: SourceField) -> bool:
         """Return whether a field's column has numbers, and no cell that keeps a leading zero."""
         table = file.table
         index = self._find_column(table, field.name)
         if not table.has_typed_cells:
             return NUMBER_TYPES.fullmatch(table.types[index]) is not None
         has_zero = f"regexp_matches(c{index}, '{LEADING_ZERO_PATTERN}')"
-        select = f"FROM {table.relation} SELECT bool_or(n{index}) AND NOT bool_or({has_zero})"
-        with _connect(file, timeout_s) as connection:
-            return connection.execute(select).fetchone() == (True,)
+        select = f"bool_or(n{index}) AND NOT bool_or({has_zero})"
+        return file.recall(file.is_numeric, index, lambda: _fetch_row(file, select) == (True,))
 
     def _find_column(self, table: FileTable, field: str) -> int:
         """Return the index of a field's column. The error has a hint about the delimiter."""
@@ -585,10 +673,11 @@ class FileSource(Source):
             settings = self._encoding, self._delimiter, self._layout, self._sheet, self._rows, paths
             new = EditionLoader[_OpenFile](self._path, is_read_in_place=self._kind == "parquet")
             loader = self._loader = _LOADERS.setdefault((self._path, self._kind, settings), new)
+            _SOURCES.add(self)
         return loader
 
     def _load(self) -> _OpenFile:
-        """Read the file, and examine the fields that requests use, so that none has to wait."""
+        """Read the file, and prepare it for the datasets that use it, so that no request waits."""
         try:
             table, database = self._read_table()
             file = _OpenFile(
@@ -598,8 +687,10 @@ class FileSource(Source):
             raise
         except duckdb.Error, UnicodeError:
             raise self._describe_damage() from None
-        with suppress(duckdb.Error, SourceUnavailable):  # The first request reports it.
-            self._examine(file, tuple(self._published))
+        loader = self._get_loader()
+        for source in _SOURCES.copy():
+            if source._loader is loader and (building := source._start_indexing(file)):
+                building.result()
         return file
 
     def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
@@ -619,9 +710,11 @@ class FileSource(Source):
 
 
 @contextmanager
-def _connect(file: _OpenFile, timeout_s: float) -> Iterator[duckdb.DuckDBPyConnection]:
+def _connect(
+    database: duckdb.DuckDBPyConnection, timeout_s: float
+) -> Iterator[duckdb.DuckDBPyConnection]:
     """Provide a connection whose statements are interrupted after the timeout."""
-    with closing(file.database.cursor()) as connection:
+    with closing(database.cursor()) as connection:
         timer = threading.Timer(timeout_s, connection.interrupt)
         timer.start()
         try:
@@ -631,7 +724,7 @@ def _connect(file: _OpenFile, timeout_s: float) -> Iterator[duckdb.DuckDBPyConne
 
 
 def _fetch_row(file: _OpenFile, select: str) -> tuple[Any, ...]:
-    with _connect(file, SCAN_TIMEOUT_S) as connection:
+    with _connect(file.database, SCAN_TIMEOUT_S) as connection:
         return connection.execute(f"FROM {file.table.relation} SELECT {select}").fetchone() or ()
 
 
