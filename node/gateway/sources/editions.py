@@ -30,6 +30,9 @@ OUTDATED_MAX_S = 120.0
 QUICK_LOAD_BYTES = 256 * 1024
 """A request waits for a file of up to this size, instead of reading the previous edition."""
 
+COPY_BYTES_MAX = 256 * 1024 * 1024
+"""A larger file that needs no parsing is read in place, so overwriting it interrupts lookups."""
+
 
 class FileVersion(NamedTuple):
     """What changes when a file does."""
@@ -58,6 +61,11 @@ def read_version(file: Path | int) -> FileVersion:
     return FileVersion(status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
+def is_worth_copying(version: FileVersion) -> bool:
+    """Return whether a file that needs no parsing is slow to load, and fits in memory."""
+    return QUICK_LOAD_BYTES < version.size_bytes <= COPY_BYTES_MAX
+
+
 @dataclass(frozen=True)
 class _Edition[Content]:
     """A version with its content, or else the arguments of its `InvalidFile`.
@@ -81,8 +89,9 @@ class EditionLoader[Content]:
     """Holds the latest edition of one file. Thread-safe.
 
     Args:
-        is_read_in_place: Whether the content refers to the file instead of a copy. Overwriting the
-            file then destroys the previous edition, and the format must reveal a half-written one.
+        is_read_in_place: Whether the content refers to the file, unless it `is_worth_copying`.
+            Overwriting the file then destroys the previous edition, and the format must reveal a
+            half-written one.
     """
 
     def __init__(self, path: Path, *, is_read_in_place: bool) -> None:
@@ -105,8 +114,10 @@ class EditionLoader[Content]:
             changed_s = max(seen_s, now_s - age_s)
         self._last_seen = version, changed_s, now_s
         earlier = [self._edition and self._edition.version, self._interrupted]
-        is_overwritten = any(each and version.overwrites(each) for each in earlier)
-        return is_overwritten and not self._is_read_in_place and now_s - changed_s < SETTLE_S
+        is_overwritten = any(
+            each and version.overwrites(each) and self._is_copied(each) for each in earlier
+        )
+        return is_overwritten and now_s - changed_s < SETTLE_S
 
     def get(self, load: Callable[[], Content], *, timeout_s: float | None) -> Content:
         """Return the content to serve.
@@ -152,8 +163,11 @@ class EditionLoader[Content]:
         edition, since_s = self._edition, self._outdated_since_s
         if edition is None or since_s is None or time.monotonic() - since_s >= OUTDATED_MAX_S:
             return None
-        is_overwritten = self._is_read_in_place and edition.version.inode == version.inode
-        return None if is_overwritten else edition.content
+        is_intact = self._is_copied(edition.version) or edition.version.inode != version.inode
+        return edition.content if is_intact else None
+
+    def _is_copied(self, version: FileVersion) -> bool:
+        return not self._is_read_in_place or is_worth_copying(version)
 
     def _load(self, load: Callable[[], Content], version: FileVersion) -> None:
         edition: _Edition[Content] | None = None

@@ -56,7 +56,12 @@ from node.gateway.sources.base import (
 from node.gateway.sources.casts import can_cast, select_losslessly
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
 from node.gateway.sources.digests import LocalFile
-from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
+from node.gateway.sources.editions import (
+    EditionLoader,
+    EditionPending,
+    is_worth_copying,
+    read_version,
+)
 from node.gateway.sources.file_checks import ColumnReport
 from node.gateway.sources.file_filters import NUMBER_TYPES, Clause
 from node.gateway.sources.file_indexes import FileIndex, Relation
@@ -75,6 +80,7 @@ from node.gateway.sources.file_tables import (
 from node.gateway.sources.json_documents import parse_location
 from node.gateway.sources.json_files import load_json
 from node.gateway.sources.layouts import Layout
+from node.gateway.sources.memory_tables import copy_file
 from node.gateway.sources.parquet_files import compute_memory_limit, get_field_type, open_parquet
 from node.gateway.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.gateway.sources.spreadsheets import load_sheet
@@ -608,7 +614,7 @@ class FileSource(Source):
             yield from page
 
     def _check_unchanged(self, file: _OpenFile) -> None:
-        """Raise SourceUnavailable if a Parquet file was overwritten. Other formats have a copy."""
+        """Raise SourceUnavailable if a Parquet file that is read in place was overwritten."""
         if _read_write_state(file.table.handle) != file.written:
             raise SourceUnavailable(
                 f"{self.name}: the file changed while it was being read; try again. To update "
@@ -696,6 +702,8 @@ class FileSource(Source):
     def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:
         if self._kind == "parquet":
             handle = FileHandle(os.open(self._path, os.O_RDONLY))
+            if is_worth_copying(version := read_version(handle.descriptor)):
+                handle = copy_file(handle, version.size_bytes)
             database = create_database(handle, memory_bytes_max=compute_memory_limit(handle))
             return open_parquet(database, handle), database
         if self._kind == "csv":

@@ -103,6 +103,15 @@ def store_table(
     )
 
 
+def copy_file(source: FileHandle, size_bytes: int) -> FileHandle:
+    """Copy a file of this size into memory."""
+    handle = FileHandle(_create_anonymous_file())
+    with os.fdopen(handle.descriptor, "wb", closefd=False) as file:
+        for offset in range(0, size_bytes, BATCH_BYTES):
+            file.write(os.pread(source.descriptor, BATCH_BYTES, offset))
+    return handle
+
+
 def _create_anonymous_file() -> int:
     if (descriptor := create_memory_file("concordat-source")) is not None:
         return descriptor
