@@ -20,6 +20,7 @@ from node.alarms import Alarm
 from node.config import Config, apply_reloadable, load_config, load_hosted_config
 from node.gateway.sources.base import Source, SourceRegistry
 from node.gateway.sources.config import load_sources
+from node.gateway.sources.files import FileSource
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
@@ -56,6 +57,20 @@ async def hot_reload(
     finally:
         department.shared.reload_sources = None
         reloader.close()
+
+
+def _select_unchanged(
+    department: DepartmentContext, loaded: Config, kind: type[Source]
+) -> dict[str, Source]:
+    """Return the running sources of a kind whose settings are the same in a new configuration."""
+    previous = department.config.sources if loaded.base == department.config.base else {}
+    return {
+        source.name: source
+        for _, source in department.sources
+        if isinstance(source, kind)
+        and source.name in previous
+        and previous[source.name] == loaded.sources.get(source.name)
+    }
 
 
 class _Reloader:
@@ -98,20 +113,25 @@ class _Reloader:
         names = [hosted.name for hosted in hosted_departments]
         configs = [config]
         configs += [await in_thread(load_hosted_config, node.config, name) for name in names]
+        departments = self._department.departments
         loaded: list[SourceRegistry] = []
         try:
-            for department_config in configs:
-                loaded.append(await self._load_sources(department_config))
+            for department, department_config in zip(departments, configs, strict=True):
+                # Other sources read their passwords and certificates when they are created.
+                files = _select_unchanged(department, department_config, FileSource)
+                loaded.append(await self._load_sources(department_config, files))
             await in_thread(self._certificate.load, config)
         except Exception:
-            for sources in loaded:
-                sources.close()
+            for department, sources in zip(departments, loaded, strict=False):
+                for dataset, source in sources:
+                    if source is not department.sources.for_dataset(dataset):
+                        source.close()
             raise
         node.reconfigure(config)
         for hosted, hosted_config in zip(hosted_departments, configs[1:], strict=True):
             hosted.hosted_config = hosted_config
         for department, department_config, sources in zip(
-            self._department.departments, configs, loaded, strict=True
+            departments, configs, loaded, strict=True
         ):
             department.tokens.path = department_config.base / department_config.node.tokens
             self._retire(department.sources.replace_all(sources))
@@ -136,14 +156,9 @@ class _Reloader:
                 loaded = await in_thread(load_config, node.config.file)
             if loaded.sources == department.config.sources:
                 return
-            previous = department.config.sources if loaded.base == department.config.base else {}
-            unchanged = {
-                source.name: source
-                for _, source in department.sources
-                if source.name in previous
-                and previous[source.name] == loaded.sources.get(source.name)
-            }
-            sources = await self._load_sources(loaded, unchanged)
+            sources = await self._load_sources(
+                loaded, _select_unchanged(department, loaded, Source)
+            )
             config = replace(department.config, sources=loaded.sources)
             if department.is_hosted:
                 department.hosted_config = config
@@ -153,7 +168,7 @@ class _Reloader:
             log.info("sources reloaded", sources_of=department.name)
 
     async def _load_sources(
-        self, config: Config, unchanged: Mapping[str, Source] | None = None
+        self, config: Config, unchanged: Mapping[str, Source]
     ) -> SourceRegistry:
         return await in_thread(
             load_sources,
