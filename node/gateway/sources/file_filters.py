@@ -64,12 +64,14 @@ class Clause(NamedTuple):
     Attributes:
         is_exact: Whether it accepts only matching rows.
         search: How an index finds its rows, if one can.
+        is_irregular: The SQL for further rows that it accepts. It depends on no operand.
     """
 
     sql: str
     parameters: Sequence[Any]
     is_exact: bool = False
     search: KeySearch | None = None
+    is_irregular: str = "false"
 
 
 def push_down(
@@ -146,7 +148,7 @@ def _list_clause(key: Key, value: str, parameters: Sequence[Any]) -> Clause:
     values = ", ".join([value] * len(parameters))
     clause = f"{key.value} IN ({values})" if parameters else "false"
     search = KeySearch(key, value, parameters)
-    return Clause(f"{clause} OR {key.is_irregular}", parameters, search=search)
+    return Clause(clause, parameters, search=search, is_irregular=key.is_irregular)
 
 
 def _number_clause(key: Key, key_type: str, condition: Condition, *, may_fail: bool) -> Clause:
@@ -174,7 +176,7 @@ def _range_clause(key: Key, operator: str, bounds: Sequence[tuple[Any, Any]]) ->
     else:
         clause = " OR ".join([f"{key.value} BETWEEN ? AND ?"] * len(bounds))
         values = [bound for pair in bounds for bound in pair]
-    return Clause(f"{clause} OR {key.is_irregular}", values)
+    return Clause(clause, values, is_irregular=key.is_irregular)
 
 
 def _build_misreading_test(value: str, cell: str, pattern: str | None = None) -> str:

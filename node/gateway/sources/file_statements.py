@@ -1,14 +1,36 @@
 """Builds the parts of a statement that reads an examined edition of a file."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+import duckdb
 
 from contracts.catalogue import Condition, Query, SourceField
 from node.gateway.sources.base import Notations
-from node.gateway.sources.casts import build_cast, build_match, can_cast, list_exact_keys
+from node.gateway.sources.casts import (
+    build_cast,
+    build_match,
+    can_cast,
+    list_exact_keys,
+    list_sort_keys,
+)
 from node.gateway.sources.file_checks import ColumnReport, EditionFault
 from node.gateway.sources.file_filters import Clause, Key, push_down
+from node.gateway.sources.file_indexes import Relation
 from node.gateway.sources.snapshots import SnapshotColumn
+
+LARGE_ROWS_MIN = 20_000
+"""From this size, a scan is worth the further statements that make it cheaper."""
+
+SAMPLE_DIVISOR, CUTOFF_KEYS_MAX = 16, 4
+"""`find_cutoff` sorts one in this many rows, by this many of the leading sort keys."""
+
+
+class Statement(NamedTuple):
+    """A statement's SQL and parameters."""
+
+    sql: str
+    parameters: list[Any]
 
 
 class Findings(NamedTuple):
@@ -26,10 +48,61 @@ class Findings(NamedTuple):
     has_rows: bool
     has_valid_cells: bool
 
+    @property
+    def rows(self) -> int:
+        """The number of rows, or 0 if no field has a column."""
+        return max((each.rows for each in self.reports.values()), default=0)
 
-def build_order(
+
+def build_statement(
+    relation: Relation,
+    outputs: Sequence[str],
+    clauses: Sequence[Clause],
+    order: Sequence[str] = (),
+    limit: int | None = None,
+) -> Statement:
+    """Select the rows that all clauses accept, sorted by the keys in `order`."""
+    where = " AND ".join(f"({each.sql} OR {each.is_irregular})" for each in clauses) or "true"
+    sql = f"FROM {relation.sql} SELECT {', '.join(outputs)} WHERE {where}"
+    if order:
+        sql += " ORDER BY " + ", ".join(f"{key} NULLS FIRST" for key in order)
+    if limit:
+        sql += f" LIMIT {limit:d}"
+    values = (value for clause in clauses for value in clause.parameters)
+    return Statement(sql, [*relation.parameters, *values])
+
+
+def find_cutoff(
+    connection: duckdb.DuckDBPyConnection,
+    relation: Relation,
+    clauses: Sequence[Clause],
+    order: Sequence[str],
+    limit: int,
+) -> Clause:
+    """Return a clause that rejects most rows that come after the first `limit`, and no others.
+
+    DuckDB computes all sort keys of all matching rows. But no row that comes after the first
+    `limit` of a sample is needed, which one key usually shows.
+    """
+    keys = order[:CUTOFF_KEYS_MAX]
+    sample = f"(FROM {relation.sql} WHERE hash(number) % {SAMPLE_DIVISOR} = 0 OFFSET 0)"
+    sql, values = build_statement(relation._replace(sql=sample), keys, clauses, keys, 1)
+    last = connection.execute(f"{sql} OFFSET {limit - 1:d}", values).fetchone()
+    if last is None:
+        return Clause("true", ())
+    cases, values = [], []
+    for key, value in zip(keys, last, strict=True):  # CASE stops at the first that decides.
+        if value is None:
+            cases.append(f"WHEN {key} IS NOT NULL THEN false")
+        else:
+            cases.append(f"WHEN ({key}) > ? THEN false WHEN ({key}) IS DISTINCT FROM ? THEN true")
+            values += [value, value]
+    return Clause(f"CASE {' '.join(cases)} ELSE true END", values)
+
+
+def list_order_keys(
     fields: Sequence[SourceField], columns: Mapping[str, SnapshotColumn], findings: Findings
-) -> str:
+) -> list[str]:
     """Order by the values, invalid ones last, and then by the cells, which tell those apart."""
     keys, cells = [], []
     for each in fields:
@@ -46,8 +119,11 @@ def build_order(
         if may_be_invalid:
             keys.append(f"if({cast.value} IS NULL, NOT {cast.is_null}, false)")
             cells.append(cell)
-        keys += list_exact_keys(each, cast.value)
-    return ", ".join(f"{key} NULLS FIRST" for key in keys + cells)
+        # A decimal's float is much faster than its exact keys, and mostly decides `find_cutoff`.
+        keys += dict.fromkeys(
+            [list_sort_keys(each, cast.value)[0], *list_exact_keys(each, cast.value)]
+        )
+    return keys + cells
 
 
 def build_clause(

@@ -46,6 +46,7 @@ from node.gateway.sources.base import (
     SourceDataError,
     SourceNotReached,
     SourceUnavailable,
+    check_deadline,
     choose_row_limit,
     convert_and_filter,
     fetch_pages,
@@ -65,7 +66,15 @@ from node.gateway.sources.editions import (
 from node.gateway.sources.file_checks import ColumnReport
 from node.gateway.sources.file_filters import NUMBER_TYPES, Clause
 from node.gateway.sources.file_indexes import FileIndex, Relation
-from node.gateway.sources.file_statements import Findings, build_clause, build_order, list_keys
+from node.gateway.sources.file_statements import (
+    LARGE_ROWS_MIN,
+    Findings,
+    build_clause,
+    build_statement,
+    find_cutoff,
+    list_keys,
+    list_order_keys,
+)
 from node.gateway.sources.file_tables import (
     UNSUPPORTED_TYPES,
     ColumnFault,
@@ -110,7 +119,7 @@ class _OpenFile:
         default_factory=lambda: LRUCache(4 * FIELDS_MAX)
     )
     findings: LRUCache[object, Findings] = field(default_factory=lambda: LRUCache(FIELD_SETS_MAX))
-    is_numeric: LRUCache[object, bool] = field(default_factory=lambda: LRUCache(FIELDS_MAX))
+    _tests: LRUCache[str, Future[bool]] = field(default_factory=lambda: LRUCache(4 * FIELDS_MAX))
     _cache_lock: threading.Lock = field(default_factory=threading.Lock)
     _scan_lock: threading.RLock = field(default_factory=threading.RLock)
 
@@ -129,6 +138,15 @@ class _OpenFile:
             with self._cache_lock:
                 cache[key] = result
             return result
+
+    def start_test(self, aggregate: str) -> Future[bool]:
+        """Find out in the background, and only once, whether an aggregate of all rows is true."""
+        with self._cache_lock:
+            if aggregate not in self._tests:
+                self._tests[aggregate] = start_daemon_thread(
+                    lambda: _fetch_row(self, aggregate) == (True,)
+                )
+            return self._tests[aggregate]
 
 
 class _FaultyCell(UnconvertibleText):
@@ -250,24 +268,24 @@ class FileSource(Source):
                 for each in query.conditions
             ]
             pushed = [clause for clause in clauses if clause is not None]
-            where = " AND ".join(f"({clause.sql})" for clause in pushed) or "true"
-            relation = self._narrow(file, findings, required, pushed)
-            values = [
-                *relation.parameters,
-                *(value for each in pushed for value in each.parameters),
+            outputs = [
+                *(select_losslessly(each, columns[each.name]) for each in required),
+                "number",
             ]
-            selected = [select_losslessly(field, columns[field.name]) for field in required]
-            outputs = ", ".join([*selected, "number"])
-            statement = f"FROM {relation.sql} SELECT {outputs} WHERE {where}"
-            if query.sorted_rows_max:
-                statement += f" ORDER BY {build_order(required, columns, findings)}"
+            order = list_order_keys(required, columns, findings) if query.sorted_rows_max else []
             is_exact = all(c and c.is_exact and not self.notations.null_values for c in clauses)
-            if limit := choose_row_limit(query, rows_max, is_exact=is_exact):
-                statement += " LIMIT ?"
-                values.append(limit)
+            limit = choose_row_limit(query, rows_max, is_exact=is_exact)
+            relation = self._narrow(file, findings, required, pushed)
+            is_long_scan = relation.database is file.database and findings.rows >= LARGE_ROWS_MIN
+            if is_long_scan:
+                pushed = [_simplify(file, clause) for clause in pushed]
             with _connect(relation.database, timeout_s) as connection:
                 deadline_s = time.monotonic() + timeout_s
-                rows = self._iter_rows(connection.execute(statement, values), file)
+                if is_long_scan and order and limit:
+                    pushed.append(find_cutoff(connection, relation, pushed, order, limit))
+                    check_deadline(deadline_s)
+                statement = build_statement(relation, outputs, pushed, order, limit)
+                rows = self._iter_rows(connection.execute(*statement), file)
                 if faulty:
                     by_index = [faulty.get(each.name, set()) for each in required]
                     rows = map(partial(_mark_faulty_cells, by_index), rows)
@@ -463,8 +481,7 @@ class FileSource(Source):
         """Examine an edition, and index it if it is large. Requests report what is wrong."""
         try:
             findings = self._examine(file, fields)
-            rows = max((each.rows for each in findings.reports.values()), default=0)
-            if findings.fault or rows < file_indexes.INDEXED_ROWS_MIN:
+            if findings.fault or findings.rows < file_indexes.INDEXED_ROWS_MIN:
                 return None
             if subjects := [each for each in fields if each.is_subject]:
                 keys = list(list_keys(subjects, findings))
@@ -583,7 +600,7 @@ class FileSource(Source):
             return NUMBER_TYPES.fullmatch(table.types[index]) is not None
         has_zero = f"regexp_matches(c{index}, '{LEADING_ZERO_PATTERN}')"
         select = f"bool_or(n{index}) AND NOT bool_or({has_zero})"
-        return file.recall(file.is_numeric, index, lambda: _fetch_row(file, select) == (True,))
+        return file.start_test(select).result()
 
     def _find_column(self, table: FileTable, field: str) -> int:
         """Return the index of a field's column. The error has a hint about the delimiter."""
@@ -734,6 +751,15 @@ def _connect(
 def _fetch_row(file: _OpenFile, select: str) -> tuple[Any, ...]:
     with _connect(file.database, SCAN_TIMEOUT_S) as connection:
         return connection.execute(f"FROM {file.table.relation} SELECT {select}").fetchone() or ()
+
+
+def _simplify(file: _OpenFile, clause: Clause) -> Clause:
+    """Leave out the costly test for irregular rows, once it is known to find none."""
+    if clause.is_irregular == "false":
+        return clause
+    test = file.start_test(f"bool_or({clause.is_irregular})")
+    is_needless = test.done() and not test.exception() and not test.result()
+    return clause._replace(is_irregular="false") if is_needless else clause
 
 
 def _read_write_state(handle: FileHandle) -> tuple[int, int]:
