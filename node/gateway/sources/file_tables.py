@@ -206,7 +206,9 @@ def create_database(
     )
     if memory_bytes_max is not None:
         database.execute(f"SET memory_limit = '{memory_bytes_max}B'")
-    database.execute("SET allowed_paths = [?]", [handle.path])
+    # DuckDB resolves the link on each read, and Linux marks its target once the file is replaced.
+    paths = [handle.path, f"{os.path.realpath(handle.path)} (deleted)"]
+    database.execute("SET allowed_paths = ?", [paths])
     database.execute("SET enable_external_access = false")
     database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000
     database.execute("SET lock_configuration = true")

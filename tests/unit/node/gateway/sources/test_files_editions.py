@@ -50,10 +50,13 @@ def treat_files_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(editions, "QUICK_LOAD_BYTES", 0)
 
 
-@pytest.mark.parametrize("kind", ["csv", "parquet"])
+@pytest.mark.parametrize(
+    ("kind", "copy_bytes_max"), [("csv", 0), ("parquet", 0), ("parquet", 9999)]
+)
 def test_previous_edition_is_served_although_no_request_came_before(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, copy_bytes_max: int
 ) -> None:
+    monkeypatch.setattr(editions, "COPY_BYTES_MAX", copy_bytes_max)
     source = open_file(path := write_cars(tmp_path / f"t.{kind}", "red"))
     source.prepare(QUERY.published)
     source.check_access()
