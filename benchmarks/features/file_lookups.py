@@ -43,7 +43,8 @@ class _Dataset:
         self.name = self.path.stem
         self.register = Register(FIRST_ROWS, consortium.settings.is_other_shape)
         _write(self.register, self.path)
-        consortium.add_dataset(self.path, subject=SUBJECT if is_personal else None)
+        options = [] if is_personal else [f"--subject-kind={SUBJECT}=none"]
+        consortium.add_dataset(self.path, *options, subject=SUBJECT if is_personal else None)
         self._grant = self.grant()
 
     def grant(self, **terms: Any) -> str:
@@ -81,8 +82,10 @@ class _Dataset:
             started_s = time.perf_counter()
             try:
                 rows = self.query(query)
-            except CommandError:
+            except CommandError as error:
                 failures += 1
+                if failures == 1:
+                    click.echo(f"  a lookup failed: {error}")
             times_ms.append(1e3 * (time.perf_counter() - started_s))
         return times_ms, failures
 
