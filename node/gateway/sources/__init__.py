@@ -21,6 +21,7 @@ before releasing it.
 | its test for an empty table                       | `sql_emptiness`                         |
 | indexes for lookups in SQL databases              | `indexes`                               |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
+| the statement that reads one; its index           | `file_statements`, `file_indexes`       |
 | load a file's edition; decide if it is served     | `editions`, `file_checks`               |
 | titles, notes and totals around a table           | `layouts`                               |
 | keep a parsed file in memory                      | `memory_tables`                         |
