@@ -5,7 +5,6 @@ take minutes for a million rows, so their large editions are shorter. XLS ends a
 """
 
 import csv
-import os
 import signal
 import statistics
 import time
@@ -23,7 +22,7 @@ from support import workbooks
 from benchmarks.features.consortium import CONSUMER, PROVIDER, Consortium
 from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
-from benchmarks.meter import get_pid, time_ms
+from benchmarks.meter import time_ms
 from cli.output import CommandError
 
 FIRST_ROWS, SMALL_ROWS, LARGE_ROWS = 500, 10_000, 1_000_000
@@ -73,7 +72,7 @@ class _Dataset:
     def await_edition(self, pause_s: float = PAUSE_S) -> tuple[list[float], int]:
         """Look up its last person until found. Return each lookup's time, and how many failed."""
         query = {"where": {SUBJECT: self.register.format_number(self.register.rows - 1)}}
-        times_ms, failures, rows = [], 0, []
+        times_ms, failures, rows = list[float](), 0, list[Any]()
         deadline_s = time.monotonic() + LOAD_TIMEOUT_S
         while not rows:
             if time.monotonic() > deadline_s:
@@ -184,7 +183,8 @@ def _measure_reloads(consortium: Consortium) -> Iterator[FeatureCost]:
     provider = consortium.cluster[PROVIDER]
 
     def reload() -> None:
-        os.kill(get_pid(provider), signal.SIGHUP)
+        assert provider.process is not None
+        provider.process.send_signal(signal.SIGHUP)
         time.sleep(MONITOR_POLL_S)
         dataset.look_up([1])
 
