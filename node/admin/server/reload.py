@@ -60,7 +60,7 @@ async def hot_reload(
 
 
 def _select_unchanged(
-    department: DepartmentContext, loaded: Config, kind: type[Source]
+    department: DepartmentContext, loaded: Config, kind: type = Source
 ) -> dict[str, Source]:
     """Return the running sources of a kind whose settings are the same in a new configuration."""
     previous = department.config.sources if loaded.base == department.config.base else {}
@@ -156,9 +156,7 @@ class _Reloader:
                 loaded = await in_thread(load_config, node.config.file)
             if loaded.sources == department.config.sources:
                 return
-            sources = await self._load_sources(
-                loaded, _select_unchanged(department, loaded, Source)
-            )
+            sources = await self._load_sources(loaded, _select_unchanged(department, loaded))
             config = replace(department.config, sources=loaded.sources)
             if department.is_hosted:
                 department.hosted_config = config
