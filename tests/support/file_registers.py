@@ -1,5 +1,7 @@
 """Small files in every format, and a record of the work that their sources do."""
 
+from __future__ import annotations
+
 import csv
 import json
 from collections.abc import Iterator, Mapping, Sequence

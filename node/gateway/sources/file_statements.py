@@ -1,5 +1,7 @@
 """Builds the parts of a statement that reads an examined edition of a file."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
