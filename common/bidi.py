@@ -40,6 +40,8 @@ def escape_for_terminal(text: str, *, preserve: str = "") -> str:
         preserve: Control characters to leave unescaped.
     """
     text = escape_control_characters(text, preserve=preserve)
+    if not _RIGHT_TO_LEFT.search(text):
+        return text
     return re.sub(f"{_LRM}?({_RUN}){_LRM}?", rf"{_LRM}\1{_LRM}", text)
 
 

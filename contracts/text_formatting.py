@@ -24,10 +24,9 @@ def escape_control_characters(text: str, *, preserve: str = "") -> str:
     Args:
         preserve: Additional characters to leave unescaped.
     """
-    return "".join(
-        character.encode("unicode_escape").decode("ascii")
-        if unicodedata.category(character) in ("Cc", "Cf")
-        and character not in JOINERS_AND_MARKS + preserve
-        else character
-        for character in text
-    )
+    if text.isprintable():
+        return text
+    for character in sorted(set(text).difference(JOINERS_AND_MARKS, preserve)):
+        if unicodedata.category(character) in ("Cc", "Cf"):
+            text = text.replace(character, character.encode("unicode_escape").decode("ascii"))
+    return text

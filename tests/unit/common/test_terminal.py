@@ -1,5 +1,7 @@
 """`common.terminal`: tables fit the width, and lose nothing."""
 
+import cProfile
+import io
 import re
 from collections import Counter
 from unicodedata import east_asian_width
@@ -71,3 +73,41 @@ def test_piped_table_has_one_line_for_each_row(capsys: pytest.CaptureFixture[str
 def test_id_moves_below_its_label_and_is_never_split() -> None:
     assert format_labelled("the ledger's id  ", FULL_ID, 80) == f"the ledger's id\n    {FULL_ID}"
     assert wrap(f"grant {FULL_ID}", 60) == ["grant", FULL_ID]
+
+
+def test_cells_wrap_between_aligned_borders(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "33")
+    rows = [("[b]x[/b]\x1b", "住房保障，资格审核 of residents"), ("", "e\u0301 👍")]
+    print_table("notes", ("text", "remark"), rows)
+    assert capsys.readouterr().out.splitlines() == [
+        "notes",
+        "┏━━━━━━━━━━━━━━┳━━━━━━━━━━━━━━━━┓",
+        "┃ text         ┃ remark         ┃",
+        "┡━━━━━━━━━━━━━━╇━━━━━━━━━━━━━━━━┩",
+        "│ [b]x[/b]\\x1b │ 住房保障，资格 │",
+        "│              │ 审核 of        │",
+        "│              │ residents      │",
+        "│              │ e\u0301 👍           │",
+        "└──────────────┴────────────────┘",
+    ]
+
+
+@pytest.mark.parametrize("width", [30, 100, 1_000], ids=["blocks", "wrapped", "piped"])
+def test_work_for_a_cell_does_not_grow_with_its_characters(
+    width: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    rows = [(f"{n:016}", f"{n} " + "住房保障" * 15, f"{n} " + "word " * 20) for n in range(200)]
+    with cProfile.Profile() as profile:
+        print_table("rows", ("id", "title", "text"), rows)
+    calls = sum(each.callcount for each in profile.getstats())
+    assert calls < 60 * len(rows) * 3 + 40 * len(capsys.readouterr().out.splitlines())
+
+
+def test_borders_fall_back_to_ascii_in_another_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdout", stream := io.TextIOWrapper(io.BytesIO(), "ascii"))
+    print_table("rows", ("id",), [("1",)])
+    stream.seek(0)
+    assert stream.read().splitlines() == ["rows", "+----+", "| id |", "|----|", "| 1  |", "+----+"]
