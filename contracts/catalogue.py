@@ -339,6 +339,11 @@ def parse_description(document: bytes) -> Description:
     return _DESCRIPTION.decode(document)
 
 
+def reread_description(document: bytes) -> Description:
+    """Decode, without validation, a description that is on the ledger."""
+    return _DESCRIPTION.reread(document)
+
+
 def parse_dataset(value: bytes) -> Dataset:
     """Decode a dataset's state value. Raises Malformed if it is invalid."""
     return _DATASET.decode(value)

@@ -21,7 +21,7 @@ from contracts.catalogue import (
     Description,
     Field,
     parse_dataset,
-    parse_description,
+    reread_description,
 )
 from contracts.consortium import Member, parse_member
 from contracts.dataset_lifecycle import is_offered
@@ -40,6 +40,9 @@ from ledger.errors import Malformed
 from ledger.records import Record, RecordHeader, parse_leaf, record_of_leaf
 from ledger.types import Height, LeafIndex
 from node.replication.replica.ports import StoreReader
+
+SNAPSHOT_VALUES_MAX = 16_384
+"""State values that a `SnapshotView` remembers. It then starts afresh."""
 
 
 @dataclass(frozen=True)
@@ -167,13 +170,13 @@ class LedgerView:
 
     def read_description(self, dataset: Dataset | DatasetVersion) -> Description:
         """Return the description that a dataset was published with."""
-        return parse_description(store_keys.read_document(self.reader.get, dataset.document))
+        return reread_description(store_keys.read_document(self.reader.get, dataset.document))
 
     def read_removed_fields(self, dataset: Dataset) -> tuple[Field, ...]:
         """Return a dataset's removed fields as they were last described, oldest first."""
         fields: list[Field] = []
         for document, removed in groupby(dataset.removed, lambda each: each.document):
-            description = parse_description(store_keys.read_document(self.reader.get, document))
+            description = reread_description(store_keys.read_document(self.reader.get, document))
             by_name = description.fields_by_name
             fields += (by_name[each.name] for each in removed)
         return tuple(fields)
@@ -362,3 +365,26 @@ class LedgerView:
         """Return the size of the Merkle tree after the latest block."""
         tip = self.find_tip()
         return 0 if tip is None else tip.tree_size
+
+
+class SnapshotView(LedgerView):
+    """A view of a snapshot, which never changes, so that a state value is read only once.
+
+    Evaluating thousands of grants reads the same few departments, datasets and settings for each.
+    Use it on one thread at a time.
+    """
+
+    __slots__ = ("_values",)
+
+    def __init__(self, snapshot: StoreReader) -> None:
+        super().__init__(snapshot)
+        self._values: dict[bytes, bytes | None] = {}
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the state value at `key`, or None."""
+        values = self._values
+        if key not in values:
+            if len(values) >= SNAPSHOT_VALUES_MAX:
+                values.clear()
+            values[key] = super().get(key)
+        return values[key]

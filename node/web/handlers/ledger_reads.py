@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView, SnapshotView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 
@@ -17,7 +17,7 @@ def open_snapshot(department: DepartmentContext) -> Iterator[LedgerView]:
     """Open a snapshot of the state."""
     snapshot = department.node.store.snapshot()
     try:
-        yield LedgerView(snapshot)
+        yield SnapshotView(snapshot)
     finally:
         snapshot.close()
 
