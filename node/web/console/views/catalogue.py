@@ -1,5 +1,6 @@
 """The catalogue pages: dataset search, dataset details, and the grant request form."""
 
+from itertools import islice
 from typing import Any
 
 from anyio.to_thread import run_sync
@@ -32,7 +33,7 @@ from node.web.console.views.grant_actions import get_write_options
 from node.web.console.views.grant_history import dataset_title
 from node.web.console.views.publish_dataset import get_number_title
 from node.web.console.views.terms_form import TermsForm
-from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
+from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, DatasetSearch, is_internal
 from node.web.handlers.grant_warnings import list_choice_warnings
 from node.web.handlers.grants import YEAR_MS
 from node.web.handlers.ledger_reads import open_snapshot
@@ -65,19 +66,19 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
     after = ctx.query.get("after", "")[:200]
     after, limit = ("", DOWNLOADED_MAX) if is_download(ctx) else (after, PAGE_SIZE)
     with_internal = bool(ctx.query.get("internal"))
-    datasets: list[tuple[Dataset, Match]] = []
     with open_snapshot(ctx.department) as view:
-        for dataset in view.iter_offered_datasets(after=after):
-            if is_internal(dataset, ctx.department.name) and not with_internal:
-                continue
-            if (match := match_dataset(view, dataset, search)) is not None:
-                datasets.append((dataset, match))
-            if len(datasets) > limit:
-                break
-        table = _build_datasets_table(ctx, CellBuilder(ctx, view), [each for each, _ in datasets])
+        query = DatasetSearch(view, search)
+        matches = (
+            dataset
+            for dataset in view.iter_offered_datasets(after=after)
+            if (with_internal or not is_internal(dataset, ctx.department.name))
+            and query.matches(dataset)
+        )
+        found = list(islice(matches, limit + 1))
+        table = _build_datasets_table(ctx, CellBuilder(ctx, view), found)
+        datasets = [(dataset, query.explain(dataset)) for dataset in found[:PAGE_SIZE]]
     next_cursor = ""
-    if len(datasets) > PAGE_SIZE:
-        datasets.pop()
+    if len(found) > PAGE_SIZE:
         last, _ = datasets[-1]
         next_cursor = f"{last.publisher}/{last.offer.name}"
     may_publish = ctx.token.role == "steward" and not search and not after

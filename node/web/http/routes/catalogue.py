@@ -13,7 +13,7 @@ from ledger.codec import Format, encode
 from ledger.translations import to_translations
 from node.errors import NodeError
 from node.web.handlers import datasets, service_files
-from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
+from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, DatasetSearch, is_internal
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.id_resolution import check_departments
 from node.web.handlers.ledger_reads import open_snapshot
@@ -143,12 +143,13 @@ def list_datasets(
     """
     with open_snapshot(department) as view:
         check_departments(view, publisher)
+        query = DatasetSearch(view, search)
 
         def convert(entry: catalogue.Dataset) -> DatasetView | None:
             is_listed = internal or not is_internal(entry, department.name)
             if not is_listed or not token.covers(f"{entry.publisher}/{entry.offer.name}"):
                 return None
-            return None if match_dataset(view, entry, search) is None else dataset_view(view, entry)
+            return dataset_view(view, entry) if query.matches(entry) else None
 
         items, next_cursor = paginate(department, view.datasets(publisher), cursor, limit, convert)
     return DatasetPage(items=items, next=next_cursor)

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
 from node.web.handlers import catalogue_search
 from node.web.handlers.catalogue_search import (
+    DatasetSearch,
     Match,
     is_internal,
-    match_dataset,
 )
 
 BORN = Field("born_on", "date", "date of birth", meaning_translations=(("zh-Hans", "出生日期"),))
@@ -56,7 +56,8 @@ def test_search_says_why_a_dataset_matches(
     member = SimpleNamespace(title="Bureau of Civil Affairs", translations=(("zh-Hans", "民政局"),))
     monkeypatch.setattr(catalogue_search, "get_member", lambda *_: member)
     view: Any = SimpleNamespace(read_description=lambda _: DESCRIPTION)
-    assert match_dataset(view, build_dataset(), query) == expected
+    search, dataset = DatasetSearch(view, query), build_dataset()
+    assert (search.explain(dataset) if search.matches(dataset) else None) == expected
 
 
 def test_access_logs_and_closed_datasets_of_others_are_internal() -> None:
