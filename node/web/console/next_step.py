@@ -31,18 +31,20 @@ def find_next_step(ctx: PageContext, view: LedgerView) -> NextStep | None:
 
 def _find_stewards_step(ctx: PageContext, view: LedgerView, *, is_alone: bool) -> NextStep | None:
     name, now_ms = ctx.department.name, ctx.department.node.ledger_clock.now_ms()
-    has_grants, step = False, None
+    has_grants, held = False, []
     for grant in ctx.open_grants.involving(view, name, now_ms=now_ms):
         if serves_my_data(view, grant):
             continue
         if grant.receipts.count:
             return None
         has_grants = True
-        is_usable = find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
-        if grant.consumer == name and is_usable:
-            step = NextStep("use", grant.grant_id.hex())
+        if grant.consumer == name:
+            held.append(grant)
+    for grant in reversed(held):
+        if find_grant_usability_refusal(view, grant, time_ms=now_ms) is None:
+            return NextStep("use", grant.grant_id.hex())
     if has_grants:
-        return step
+        return None
     if unpublished := list_unpublished_datasets(ctx):
         return NextStep("publish", unpublished[0])
     datasets = view.iter_offered_datasets()

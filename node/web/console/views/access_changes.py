@@ -4,16 +4,19 @@ The changes are derived from the ledger on each request, so every node of a depa
 same ones, and none is lost while a node is down.
 """
 
+import threading
 from collections.abc import Iterator
 from functools import cache, partial
 from typing import NamedTuple
+
+from cachetools import FIFOCache, cached
 
 from common.i18n import N_
 from contracts.catalogue import DatasetVersion, DatasetWithdraw, get_dataset
 from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
-from node.replication.storage.ledger_view import LedgerView
+from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.grant_cache import RECENT_MS, GrantCache
 from node.web.console.views.dataset_changes import (
     DatasetChange,
@@ -22,6 +25,9 @@ from node.web.console.views.dataset_changes import (
 )
 from node.web.console.views.grant_history import get_action, get_comment, iter_history
 from node.web.handlers.grant_versions import iter_row_filter_changes
+
+HISTORY_ITEMS_MAX = 20_000
+"""Grants and changes in the cache of histories. The others are read for each request."""
 
 _DECISIONS = {
     "suspend": N_("Your grant was suspended"),
@@ -109,15 +115,13 @@ class _ChangeFinder:
     def iter_filters(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the approvals that changed a grant's row filter."""
         if grant.status != "revoked" and grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            for record in iter_row_filter_changes(self._view, grant):
-                time_ms = self._view.read_block_header(record.height).time_ms
-                yield AccessChange(time_ms, _FILTER_CHANGED, record.header.department)
+            yield from self._read_history(grant).filter_changes
 
     def iter_direct(self, grant: Grant) -> Iterator[AccessChange]:
         """Yield the changes to a grant, its dataset and its two parties."""
         request, emergency = grant.request, grant.emergency
         if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            yield from self._iter_decisions(grant)
+            yield from self._read_history(grant).decisions
         if grant.status == "revoked":
             return
         if emergency is not None and request.valid_until_ms <= self._now_ms:
@@ -156,17 +160,55 @@ class _ChangeFinder:
                         yield change._replace(sentence=sentence)
 
     def _read_versions(self, provider: str, name: str) -> list[DatasetVersion]:
+        dataset = self._get_dataset(provider, name)
+        if dataset is None or dataset.version == 1:
+            return []
         versions = reversed(self._view.dataset_versions(provider, name))
         return list_versions_since(versions, self._now_ms - RECENT_MS)
 
-    def _iter_decisions(self, grant: Grant) -> Iterator[AccessChange]:
-        for record in iter_history(self._view, grant):
-            time_ms = self._view.read_block_header(record.height).time_ms
-            if time_ms < self._now_ms - RECENT_MS:
-                return
-            if (action := get_action(record)) in _DECISIONS:
-                cause = _DECISIONS[action], record.header.department, get_comment(record)
-                yield AccessChange(time_ms, *cause, is_restoring=action == "resume")
+    def _read_history(self, grant: Grant) -> _History:
+        dataset = self._get_dataset(grant.request.provider, grant.request.dataset)
+        return _read_history(self._view, grant, dataset and dataset.document)
+
+
+class _History(NamedTuple):
+    """The changes that a grant's own records made, at any time."""
+
+    decisions: tuple[AccessChange, ...]
+    filter_changes: tuple[AccessChange, ...]
+
+
+@cached(
+    FIFOCache(HISTORY_ITEMS_MAX, getsizeof=lambda history: 1 + sum(map(len, history))),
+    key=lambda _, grant, document: (grant.events, grant.decided, document),
+    lock=threading.Lock(),
+)
+def _read_history(view: LedgerView, grant: Grant, _document: bytes | None) -> _History:
+    """Read a grant's records. They are cached under the hash of their list, so never stale.
+
+    Args:
+        _document: The hash of the dataset's description, by which row filters are compared.
+    """
+
+    def read_time_ms(record: StoredRecord) -> int:
+        return view.read_block_header(record.height).time_ms
+
+    decisions = tuple(
+        AccessChange(
+            read_time_ms(record),
+            _DECISIONS[action],
+            record.header.department,
+            get_comment(record),
+            is_restoring=action == "resume",
+        )
+        for record in iter_history(view, grant)
+        if (action := get_action(record)) in _DECISIONS
+    )
+    filter_changes = tuple(
+        AccessChange(read_time_ms(record), _FILTER_CHANGED, record.header.department)
+        for record in iter_row_filter_changes(view, grant)
+    )
+    return _History(decisions, filter_changes)
 
 
 def _find_cause(view: LedgerView, since_ms: int, height: int, target: str) -> list[AccessChange]:

@@ -93,7 +93,8 @@ def find_last_message(view: LedgerView, grant: Grant) -> StoredRecord | None:
 
 def get_action(record: StoredRecord) -> str:
     """Return a record's kind without its group, such as "approve", or a review's verdict."""
-    return getattr(record.body, "verdict", record.header.kind.partition(".")[2])
+    kind = record.header.kind
+    return str(record.body.verdict) if kind == "emergency.review" else kind.partition(".")[2]
 
 
 def get_comment(record: StoredRecord) -> str:

@@ -1,7 +1,7 @@
 """Finds the grants that a consumer has to renew, for the Inbox and the emails."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import takewhile
 from typing import NamedTuple
@@ -56,12 +56,17 @@ def list_grants_to_renew(
     ending = grants.ending(view, consumer, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS)
 
     @cache
-    def group_approved(provider: str) -> dict[_Name, dict[_Access, list[Grant]]]:
-        return _group_by_access(grants.between(view, consumer, provider, now_ms=now_ms))
+    def group_approved(provider: str) -> dict[_Name, list[Grant]]:
+        approved = grants.between(view, consumer, provider, now_ms=now_ms)
+        return _group((each for each in approved if each.emergency is None), _get_name)
+
+    @cache
+    def group_namesakes(provider: str, name: _Name) -> dict[_Access, list[Grant]]:
+        return _group(group_approved(provider).get(name, ()), _get_access)
 
     @cache
     def list_covering(provider: str, name: _Name, access: _Access) -> list[Grant]:
-        groups = group_approved(provider).get(name, {})
+        groups = group_namesakes(provider, name)  # so that each access is compared only once
         covering = [grant for key in groups if key.covers(access) for grant in groups[key]]
         return sorted(covering, key=lambda grant: -grant.request.valid_until_ms)
 
@@ -118,11 +123,10 @@ def _get_access(terms: GrantRequest) -> _Access:
     return _Access(*map(frozenset[object], parts))
 
 
-def _group_by_access(grants: Iterable[Grant]) -> dict[_Name, dict[_Access, list[Grant]]]:
-    """Group grants by name, and then by access, to compare each access only once."""
-    groups: dict[_Name, dict[_Access, list[Grant]]] = {}
+def _group[Key](
+    grants: Iterable[Grant], get_key: Callable[[GrantRequest], Key]
+) -> dict[Key, list[Grant]]:
+    groups: dict[Key, list[Grant]] = {}
     for grant in grants:
-        if grant.emergency is None:
-            by_access = groups.setdefault(_get_name(grant.request), {})
-            by_access.setdefault(_get_access(grant.request), []).append(grant)
+        groups.setdefault(get_key(grant.request), []).append(grant)
     return groups
