@@ -388,3 +388,8 @@ class SnapshotView(LedgerView):
                 values.clear()
             values[key] = super().get(key)
         return values[key]
+
+    def prefetch(self, state: KeyRange[Any]) -> None:
+        """Read a range of the state, up to half of the free capacity, faster than by seeks."""
+        count, offset = (SNAPSHOT_VALUES_MAX - len(self._values)) // 2, len(store_keys.STATE_VALUE)
+        self._values.update((key[offset:], value) for key, value in islice(state.scan(), count))

@@ -11,9 +11,9 @@ from contracts.grants import Grant
 from contracts.vocabularies import get_current_terms
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.dashboard import Period
-from node.web.console.field_labels import load_description
 from node.web.console.page_context import PageContext
 from node.web.console.tables import Cell
+from node.web.handlers.grant_descriptions import load_field_titles
 from node.web.statistics.reader import Selection
 
 FIELDS_SHOWN_MAX = 12
@@ -57,9 +57,7 @@ class CellBuilder:
     def __init__(self, ctx: PageContext, view: LedgerView, query: str = "") -> None:
         self._ctx = ctx
         self._query = f"?{query}" if query else ""
-        self._load_description = cache(
-            partial(load_description, view, translator=ctx.translator, with_removed=True)
-        )
+        self._load_field_titles = cache(partial(load_field_titles, view, language=ctx.translator))
         self._terms = get_current_terms(view)
         # A table can have thousands of rows, which name the same few departments and datasets.
         self._get_member = cache(partial(get_member, view))
@@ -93,8 +91,8 @@ class CellBuilder:
 
     def fields(self, dataset_id: str, names: Collection[str]) -> Cell:
         """Return the titles of a dataset's fields. Of a service, only the operations are named."""
-        known = self._load_description(*dataset_id.split("/")).fields_by_name
-        titles = [(name in known and known[name].title) or name.replace("_", " ") for name in names]
+        known = self._load_field_titles(dataset_id)
+        titles = [known.get(name) or name.replace("_", " ") for name in names]
         join, hidden = self._ctx._(", ").join, len(titles) - FIELDS_SHOWN_MAX
         more = f" {self._ctx._('and %(count)s more', count=hidden)}" if hidden > 0 else ""
         return Cell(join(titles), join(titles[:FIELDS_SHOWN_MAX]) + more)
@@ -111,6 +109,24 @@ class CellBuilder:
         description, *others = descriptions or {request.description}
         text = _.format_term(request.purpose, self._terms, "" if others else description)
         return Cell(text, url=grant_url(self._ctx, grant.grant_id.hex()))
+
+    def grant(self, grant: Grant, description: str) -> Cell:
+        """Like `purpose` with these words, and marks an emergency."""
+        text = self._ctx.translator.format_term(grant.request.purpose, self._terms, description)
+        if grant.emergency is not None:
+            text = self._ctx._("Emergency: %(purpose)s", purpose=text)
+        return Cell(text, url=grant_url(self._ctx, grant.grant_id.hex()))
+
+    def identify_grant(self, grant: Grant) -> list[Cell]:
+        """Return a grant's purpose, consumer, dataset, provider and fields."""
+        request = grant.request
+        return [
+            self.grant(grant, request.description),
+            self.department(grant.consumer),
+            self.dataset(request.dataset_name),
+            self.department(request.provider),
+            self.fields(request.dataset_name, request.fields),
+        ]
 
     def _link(self, text: str, path: str) -> Cell:
         return Cell(text, url=f"/console/overview/{path}{self._query}")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from node.replication.storage.ledger_view import LedgerView, SnapshotView
+from node.replication.storage.ledger_view import SnapshotView
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 
@@ -13,7 +13,7 @@ BARRIER_RETRY_S = 0.1
 
 
 @contextmanager
-def open_snapshot(department: DepartmentContext) -> Iterator[LedgerView]:
+def open_snapshot(department: DepartmentContext) -> Iterator[SnapshotView]:
     """Open a snapshot of the state."""
     snapshot = department.node.store.snapshot()
     try:

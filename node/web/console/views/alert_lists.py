@@ -11,7 +11,7 @@ from node.web.console.dashboard import get_usage_stats
 from node.web.console.page_context import PageContext
 from node.web.console.periods import PeriodChoice
 from node.web.console.tables import Cell, Table, Value, end_cell, time_cell
-from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status, purpose_cell
+from node.web.console.views.grants import STATUSES, VERDICTS, get_grant_status
 
 
 class AlertFilter(NamedTuple):
@@ -123,7 +123,7 @@ def list_exports(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> T
                     cells.department(grant.consumer),
                     cells.dataset(request.dataset_name),
                     cells.department(request.provider),
-                    purpose_cell(ctx, grant, grant.lifetime_terms.description),
+                    cells.grant(grant, grant.lifetime_terms.description),
                     time_cell(ctx, export.last_ms),
                     total_cell(export.exports, "exports", period, grant=export.grant_id),
                     export.rows,

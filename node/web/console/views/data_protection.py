@@ -8,7 +8,6 @@ from node.web.console.cells import CellBuilder
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
 from node.web.console.tables import Cell, Table, last_day_cell
-from node.web.console.views.grants import purpose_cell
 from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.processing_activities import get_processing_record
@@ -62,7 +61,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
                 Cell(_.localize(dataset), url=f"/console/catalogue/{grant.request.dataset_name}"),
                 cells.department(grant.request.provider),
                 cells.department(grant.consumer),
-                purpose_cell(ctx, grant, grant.lifetime_terms.description),
+                cells.grant(grant, grant.lifetime_terms.description),
                 dataset.offer.retention_ms / DAY_MS,
                 last_day_cell(ctx, grant.expired_until_ms) if grant.expiry else None,
                 _("; ").join(

@@ -1,7 +1,8 @@
 """The list of all grants, including those that have ended."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from functools import cache
 from urllib.parse import urlencode
 
 from common.i18n import N_
@@ -16,12 +17,12 @@ from contracts.grants import (
     serves_my_data,
 )
 from contracts.issuers import get_portal
-from contracts.vocabularies import get_current_terms
 from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView
 from node.roles import READER_ROLES
 from node.web.console import dashboard
-from node.web.console.cells import CellBuilder, grant_url, total_cell
+from node.web.console.cells import CellBuilder, total_cell
+from node.web.console.grant_search import GrantSearch
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.tables import Cell, Table, is_download, last_day_cell, time_cell
 from node.web.handlers.grant_dates import DateFilter, find_last_use_ms
@@ -32,6 +33,11 @@ from node.web.handlers.problems import Problem
 from node.web.statistics.reader import Selection
 
 PAGE_SIZE = 50
+
+SEARCHED_MAX = 10_000
+"""Grants that one page searches. It then links to the older ones."""
+
+_BATCH_SIZE = 500
 
 SCOPES = {
     "own": N_("My department’s"),
@@ -86,35 +92,31 @@ def is_lagging(ctx: PageContext) -> bool:
     return dashboard.get_status(ctx, Selection()).unknown is not None
 
 
-def purpose_cell(ctx: PageContext, grant: Grant, description: str) -> Cell:
-    """Return a grant's purpose and the consumer's own words, with a link to its page."""
-    vocabulary = get_current_terms(ctx.department.node.view())
-    purpose = ctx.translator.format_term(grant.request.purpose, vocabulary, description)
-    if grant.emergency is not None:
-        purpose = ctx._("Emergency: %(purpose)s", purpose=purpose)
-    return Cell(purpose, url=grant_url(ctx, grant.grant_id.hex()))
-
-
 def _show_grants(ctx: PageContext) -> PageResponse:
-    """List the matching grants, newest first. A page searches at most `PAGE_ROWS_MAX` grants."""
+    """List the matching grants, newest first. A page searches at most `SEARCHED_MAX` grants."""
     filters, after = read_filters(ctx), ctx.query.get("after", "")
     if not filters["scope"]:
         is_unfiltered = not any(filters.values())
         filters["scope"] = "own" if ctx.token.role == "steward" and is_unfiltered else "all"
     if not re.fullmatch("([0-9a-f]{64})?", after):
         raise _unknown_filter_value()
-    grant_ids = dashboard.get_usage_stats(ctx).newest_grants(after, limit=PAGE_ROWS_MAX)
     rows: list[list[Cell]] = []
-    cursor = grant_ids[-1] if len(grant_ids) == PAGE_ROWS_MAX else ""
+    rows_max = PAGE_ROWS_MAX if is_download(ctx) else PAGE_SIZE
+    cursor = last_searched = ""
     with open_snapshot(ctx.department) as view:
-        grant_filter, last_shown = GrantFilter(ctx, view, filters), ""
-        for grant in filter(None, (get_grant(view, bytes.fromhex(each)) for each in grant_ids)):
-            if grant_filter.matches(grant):
-                if len(rows) == PAGE_SIZE and not is_download(ctx):
-                    cursor = last_shown
-                    break
+        grant_filter = GrantFilter(ctx, view, filters)
+        for searched, grant_id in enumerate(_iter_newest(ctx, after)):
+            if searched == _BATCH_SIZE:  # few match, so most of the grants will be read
+                view.prefetch(view.datasets())
+                view.prefetch(view.grants())
+            grant = get_grant(view, bytes.fromhex(grant_id))
+            is_match = grant is not None and grant_filter.matches(grant)
+            if searched == SEARCHED_MAX or (is_match and len(rows) == rows_max):
+                cursor = last_searched
+                break
+            if grant is not None and is_match:
                 rows.append(_build_row(ctx, view, grant_filter.cells, grant, grant_filter.now_ms))
-                last_shown = grant.grant_id.hex()
+            last_searched = grant_id
         members = grant_filter.list_departments()
     _ = ctx.translator
     headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Fields")]
@@ -134,6 +136,13 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         first_url=after and f"?{urlencode(filters)}",
         next_url=cursor and f"?{urlencode(filters | {'after': cursor})}",
     )
+
+
+def _iter_newest(ctx: PageContext, after: str) -> Iterator[str]:
+    stats = dashboard.get_usage_stats(ctx)
+    while grant_ids := stats.newest_grants(after, limit=_BATCH_SIZE):
+        yield from grant_ids
+        after = grant_ids[-1]
 
 
 def _is_in_scope(view: LedgerView, grant: Grant, scope: str, department: str) -> bool:
@@ -178,6 +187,9 @@ class GrantFilter:
         except ValueError, OverflowError, OSError:
             raise _unknown_filter_value() from None
         self._dates = DateFilter(**bounds)
+        self._search = GrantSearch(ctx, view, self.cells, values["q"])
+        self._has_application = cache(self._match_applications)
+        self._is_dataset = cache(self._match_dataset)
 
     def list_departments(self) -> list[str]:
         """Return the choices for the provider and the consumer."""
@@ -186,18 +198,19 @@ class GrantFilter:
 
     def matches(self, grant: Grant) -> bool:
         """Return True if a grant passes all filters. Blocks."""
-        ctx, view, cells, filters = self._ctx, self._view, self.cells, self.values
+        ctx, view, filters = self._ctx, self._view, self.values
         request, status, now_ms = grant.request, filters["status"], self.now_ms
-        if not (
+        return (
             ctx.token.covers(request.dataset_name)
-            and _is_in_scope(view, grant, filters["scope"], ctx.department.name)
             and filters["consumer"] in ("", grant.consumer)
             and filters["provider"] in ("", request.provider)
             and (
-                filters["application"] in ("", *request.applications)
-                or filters["application"]
-                in (cells.applications(grant.consumer, [name]) for name in request.applications)
+                not filters["application"]
+                or self._has_application(grant.consumer, request.applications)
             )
+            and (not filters["dataset"] or self._is_dataset(request.provider, request.dataset))
+            and (not filters["q"] or self._search.matches(grant))
+            and _is_in_scope(view, grant, filters["scope"], ctx.department.name)
             and (
                 has_ended(view, grant, time_ms=now_ms)
                 if status == "ended"
@@ -208,24 +221,25 @@ class GrantFilter:
                 or filters["change"] == classify_change(grant, get_grant_dataset(view, grant))
             )
             and self._dates.matches(view, grant)
-        ):
-            return False
-        if filters["dataset"] not in ("", request.dataset_name, request.dataset):
-            title = str(cells.dataset(request.dataset_name).value)
-            if filters["dataset"].casefold() not in title.casefold():
-                return False
-        if not filters["q"]:
-            return True
-        texts = [str(cell.value) for cell in _build_row(ctx, view, cells, grant, now_ms)[:5]]
-        texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
-        text = " ".join(texts).casefold()
-        return all(word in text for word in filters["q"].casefold().split())
+        )
+
+    def _match_applications(self, consumer: str, names: tuple[str, ...]) -> bool:
+        wanted = self.values["application"]
+        titles = (self.cells.applications(consumer, [name]) for name in names)
+        return wanted in names or wanted in titles
+
+    def _match_dataset(self, provider: str, name: str) -> bool:
+        wanted, dataset_id = self.values["dataset"], f"{provider}/{name}"
+        return (
+            wanted in (dataset_id, name)
+            or wanted.casefold() in str(self.cells.dataset(dataset_id).value).casefold()
+        )
 
 
 def _build_row(
     ctx: PageContext, view: LedgerView, cells: CellBuilder, grant: Grant, now_ms: int
 ) -> list[Cell]:
-    request, status = grant.request, get_grant_status(view, grant, now_ms)
+    status = get_grant_status(view, grant, now_ms)
     label, is_warning = ctx._(STATUSES[status]), status in ("suspended", "revoked")
     if grant.emergency is not None and grant.emergency.review is not None:
         verdict = grant.emergency.review.verdict
@@ -238,11 +252,7 @@ def _build_row(
     last_use_ms = find_last_use_ms(view, grant)
     last_use = ctx._("Never") if last_use_ms is None else ctx.translator.format_date(last_use_ms)
     return [
-        purpose_cell(ctx, grant, request.description),
-        cells.department(grant.consumer),
-        cells.dataset(request.dataset_name),
-        cells.department(request.provider),
-        cells.fields(request.dataset_name, request.fields),
+        *cells.identify_grant(grant),
         Cell(label, is_warning=is_warning),
         last_day_cell(ctx, grant.end_ms),
         Cell(time_cell(ctx, last_use_ms).value, last_use),

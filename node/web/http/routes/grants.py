@@ -193,10 +193,10 @@ def list_grants(
                 )
                 and dates.matches(view, grant_state)
             )
-            if awaiting is not None:
+            if matches and awaiting is not None:
                 upcoming = contract.get_next_action(view, grant_state, time_ms=now_ms)
-                matches = matches and upcoming is not None and awaiting in upcoming.departments
-            if not matches:
+                matches = upcoming is not None and awaiting in upcoming.departments
+            if not matches or (overdue and grant_state.pending is None):
                 return None
             item = grant_view(view, grant_state, time_ms=now_ms)
             return item if overdue in (None, item.overdue) else None

@@ -1,0 +1,72 @@
+"""Text search among grants, in the words that the reader's list shows.
+
+A grant's text is cached under everything that it is built from. So nothing has to be invalidated,
+and a search always reflects the snapshot that it reads. Callers check who may see a grant.
+"""
+
+import sys
+import threading
+from collections.abc import Hashable
+from functools import cached_property
+from hashlib import sha256
+
+from cachetools import FIFOCache, cached
+
+from contracts.grants import Grant
+from contracts.vocabularies import get_current_terms
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.cells import CellBuilder
+from node.web.console.page_context import PageContext
+from node.web.handlers.grant_descriptions import get_grant_dataset
+
+TEXT_CACHE_BYTES = 16 * 1024 * 1024
+"""Enough for about 10,000 grants in one language. Others are described for each search."""
+
+_ENTRY_BYTES = 500
+"""What a cache entry takes besides its text."""
+
+
+class GrantSearch:
+    """One query in one snapshot."""
+
+    def __init__(self, ctx: PageContext, view: LedgerView, cells: CellBuilder, query: str) -> None:
+        self._translator = ctx.translator
+        self._view = view
+        self._cells = cells
+        self._words = query.casefold().split()
+
+    def matches(self, grant: Grant) -> bool:
+        """Return whether each word occurs in a grant's text. Blocks."""
+        return all(map(self._describe(grant).__contains__, self._words))
+
+    @cached_property
+    def _wording(self) -> bytes:
+        """A digest of what all texts depend on: language, vocabulary and departments' titles."""
+        members = self._view.read_members()
+        titles = [(name, self._translator.localize(each)) for name, each in members.items()]
+        terms = get_current_terms(self._view)
+        return sha256(repr((self._translator.tag, titles, terms)).encode()).digest()
+
+    def _get_key(self, grant: Grant) -> Hashable:
+        request, dataset = grant.request, get_grant_dataset(self._view, grant)
+        # The ID determines the parties, the dataset and whether it is an emergency.
+        words = (request.purpose, request.description, request.legal_reference, grant.reason)
+        return (
+            self._wording,
+            grant.grant_id,
+            words,
+            request.fields,
+            dataset.document,
+            dataset.removed,
+        )
+
+    @cached(
+        FIFOCache(TEXT_CACHE_BYTES, getsizeof=lambda text: 2 * sys.getsizeof(text) + _ENTRY_BYTES),
+        key=_get_key,
+        lock=threading.Lock(),
+    )
+    def _describe(self, grant: Grant) -> str:
+        request = grant.request
+        texts = [str(cell.value) for cell in self._cells.identify_grant(grant)]
+        texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
+        return " ".join(texts).casefold()
