@@ -1,6 +1,7 @@
 """Finds the recent anomalies in the usage statistics (`common.statistics.anomalies`)."""
 
 from dataclasses import replace
+from functools import cache
 
 from common.statistics.anomalies import (
     Alert,
@@ -49,19 +50,21 @@ def _compute_alerts(department: DepartmentContext, view: LedgerView) -> list[Ale
     since_ms = now_ms - ALERT_DAYS * DAY_MS
     days = get_working_days(view)
     today = days.day_of(now_ms)
-    fields_by_grant: dict[str, tuple[NewField, ...]] = {}
     anomalies: list[Alert] = []
+
+    @cache
+    def list_new_fields(names: GrantNames) -> tuple[NewField, ...]:
+        is_own = names.provider == own_name and names.grant_id
+        return _new_fields(department, view, names, since_ms) if is_own else ()
+
     for day in range(today, today - ALERT_DAYS, -1):
         candidates = department.usage_stats.alert_candidates(
-            day, off_hours=list_off_hours(day, days), own_department=own_name
+            day,
+            off_hours=list_off_hours(day, days),
+            own_department=own_name,
+            is_watched=lambda names: bool(list_new_fields(names)),
         )
-        activities = []
-        for activity in candidates:
-            names = activity.grant
-            is_own = names.provider == own_name and names.grant_id
-            if is_own and names.grant_id not in fields_by_grant:
-                fields_by_grant[names.grant_id] = _new_fields(department, view, names, since_ms)
-            activities.append(replace(activity, fields=fields_by_grant.get(names.grant_id, ())))
+        activities = [replace(each, fields=list_new_fields(each.grant)) for each in candidates]
         anomalies += detect_alerts(activities, day, now_ms=now_ms, days=days)
     return anomalies
 

@@ -14,7 +14,7 @@ grants in use, not with the number of requests.
 
 import json
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -421,18 +421,24 @@ class UsageStatsReader:
             return [grant_id for (grant_id,) in db.execute(sql, parameters)]
 
     def alert_candidates(
-        self, day: int, *, off_hours: Sequence[int], own_department: str
+        self,
+        day: int,
+        *,
+        off_hours: Sequence[int],
+        own_department: str,
+        is_watched: Callable[[GrantNames], bool] = lambda _: True,
     ) -> tuple[GrantActivity, ...]:
         """Return the grants that might trigger an alert on a day, with their past weeks' usage.
 
         Args:
             day: A local day number since 1970, at most a week ago.
             off_hours: The hours of that day that are outside office hours.
-            own_department: A provider whose used grants are all included.
+            own_department: A provider whose used grants are included even if their usage is normal.
+            is_watched: Selects among those grants.
         """
         with self._read_transaction() as db:
             return query_alert_candidates(
-                db, day, off_hours=off_hours, own_department=own_department
+                db, day, off_hours=off_hours, own_department=own_department, is_watched=is_watched
             )
 
     @contextmanager

@@ -36,3 +36,7 @@ def test_summary_totals_and_alerts_cover_thousands_of_grants(tmp_path: Path) -> 
     assert sum(each.counts.is_failing for each in reader.summary(*ALL_TIME)) == count
     assert len(reader.totals(Selection(), (), *ALL_TIME, by=["grant_id"])) == 2 * count
     assert len(reader.alert_candidates(day, off_hours=[], own_department="health")) == 2 * count
+    candidates = reader.alert_candidates(
+        day, off_hours=[], own_department="health", is_watched=lambda x: x.grant_id == failing.hex()
+    )
+    assert len(candidates) == count + 1  # the busy grants reach a rule's minimum
