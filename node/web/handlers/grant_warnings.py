@@ -1,6 +1,7 @@
 """Finds the warnings (`common.terms.grant_warnings`) for the HTTP API and the console."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from common.i18n import Language
 from common.terms.grant_warnings import (
@@ -19,7 +20,12 @@ from ledger.records import Record
 from node.replication.storage.ledger_view import LedgerView
 from node.system.threads import in_thread
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.grant_choice import is_counted, list_differences, list_held_grants
+from node.web.handlers.grant_choice import (
+    INLINE_GRANTS_MAX,
+    is_counted,
+    list_differences,
+    list_held_grants,
+)
 from node.web.handlers.grant_directory import GrantName
 from node.web.handlers.grant_versions import (
     GrantVersion,
@@ -58,7 +64,9 @@ async def list_record_warnings(department: DepartmentContext, record: Record) ->
         terms = body.request
     if isinstance(body, GrantAmend | GrantApprove | EmergencyConfirm):
         grant = get_grant(view, grant_id)
-        versions = [] if grant is None else await in_thread(list_versions, view, grant)
+        versions = (
+            [] if grant is None else await _read(grant.events.count, list_versions, view, grant)
+        )
         if not isinstance(body, GrantAmend):
             return _list_approval_warnings(view, versions, body)
         ids = [each.record_id for each in versions] + [record.record_id]
@@ -74,6 +82,11 @@ async def list_record_warnings(department: DepartmentContext, record: Record) ->
         is_emergency=isinstance(body, EmergencyStart),
     )
     return [row.text for row in rows] + list_terms_warnings(view, terms, current=current)
+
+
+async def _read[Result](count: int, read: Callable[..., Result], *arguments: object) -> Result:
+    """Call a function that reads `count` grants or records, in a thread unless they are few."""
+    return read(*arguments) if count <= INLINE_GRANTS_MAX else await in_thread(read, *arguments)
 
 
 def _list_approval_warnings(
@@ -123,9 +136,10 @@ async def list_choice_warnings(
             others[each] = [other for other in reversed(ids) if other != grant_id]
         if not others[name]:
             continue
-        found = await in_thread(_find_conflict, node.view(), others, name, terms, is_emergency)
+        find = partial(_read, len(others[name]), _find_conflict, node.view(), others, name)
+        found = await find(terms, is_emergency)
         if found and current is not None and application in current.applications:
-            before = await in_thread(_find_conflict, node.view(), others, name, current, False)
+            before = await find(current, False)
             if before and before[0] >= found[0]:
                 continue
         if found:
