@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import cycle, repeat
 from typing import Any
 
 import yaml
@@ -19,10 +20,11 @@ NESTING_MAX = 32
 """Maximum depth of a document. The deepest valid body has 7 levels."""
 
 VALUES_MAX = 1_000_000
-"""Maximum number of values in a YAML file, counting those that aliases repeat."""
+"""Maximum number of values in a file, counting those that YAML's aliases repeat."""
 
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _INTEGER = re.compile("0|-?[1-9][0-9]{0,30}")
+_JSON_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
 _CONSTANTS: dict[str, bool | None] = {
     **dict.fromkeys(("", "~", "null")),
     **dict.fromkeys(("true", "True", "TRUE"), True),
@@ -91,6 +93,10 @@ def parse_documents(data: bytes, name: str) -> list[Document]:
         raise InvalidDocument(f"{name}: {' '.join(str(error).split())}") from None
 
 
+def _describe_excess() -> str:
+    return f"the file has too many values (more than {VALUES_MAX:,}); divide it into several"
+
+
 def _parse_json(text: str, name: str) -> list[Document]:
     def build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         members: dict[str, Any] = {}
@@ -100,6 +106,9 @@ def _parse_json(text: str, name: str) -> list[Document]:
             members[key] = value
         return members
 
+    structure = _JSON_STRING.sub("", text)
+    if structure.count(",") > VALUES_MAX or sum(map(structure.count, "[{")) > VALUES_MAX:
+        raise InvalidDocument(f"{name}: {_describe_excess()}")
     try:
         value = json.loads(text, object_pairs_hook=build_object)
     except json.JSONDecodeError as error:
@@ -124,20 +133,31 @@ class _YamlParser:
                     yield Document(value, self._name, node)
 
     def _check_events(self, text: str) -> None:
-        """Refuse tags, and nesting on which libyaml's composer would overflow the stack."""
-        depth = 0
+        """Refuse tags, and what would exhaust the stack or the memory of libyaml's composer."""
+        count = 0
+        is_value: list[Iterator[bool]] = [repeat(True)]  # for each open collection; else a key
         for event in yaml.parse(text, _LOADER):
-            depth += isinstance(event, yaml.CollectionStartEvent)
-            depth -= isinstance(event, yaml.CollectionEndEvent)
-            if depth > NESTING_MAX:
-                raise self._error(event, "the document is nested too deeply")
+            if (
+                isinstance(event, yaml.NodeEvent)
+                and (count := count + next(is_value[-1])) > VALUES_MAX
+            ):
+                raise self._error(event, _describe_excess())
+            if isinstance(event, yaml.CollectionStartEvent):
+                is_mapping = isinstance(event, yaml.MappingStartEvent)
+                is_value.append(cycle((not is_mapping, True)))
+            elif isinstance(event, yaml.CollectionEndEvent):
+                is_value.pop()
+            if len(is_value) - 1 > NESTING_MAX:
+                raise self._error(
+                    event, f"the document is nested too deeply (over {NESTING_MAX} levels)"
+                )
             if getattr(event, "tag", None):
                 raise self._error(event, "tags are not supported; quote text that starts with !")
 
     def _convert(self, node: yaml.Node, depth: int) -> Any:
         self._values += 1
         if self._values > VALUES_MAX or depth > NESTING_MAX:
-            raise self._error(node, "the file has too many values, or an alias contains itself")
+            raise self._error(node, f"an alias contains itself, or {_describe_excess()}")
         if isinstance(node, yaml.SequenceNode):
             return [self._convert(item, depth + 1) for item in node.value]
         if not isinstance(node, yaml.ScalarNode):

@@ -114,7 +114,9 @@ def _read_documents(path: Path) -> list[Document]:
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise InvalidDocument(f"{path}: a file may have at most {FILE_BYTES_MAX // 2**20} MiB")
+        raise InvalidDocument(
+            f"{path}: a file may have at most {FILE_BYTES_MAX // 2**20} MiB; divide it into several"
+        )
     return parse_documents(data, str(path))
 
 
