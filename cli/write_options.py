@@ -11,7 +11,6 @@ from typing import Any, NoReturn
 import click
 
 from cli.client import Client, connect, node_options
-from cli.consortium.offline_signer import sign_record
 from cli.output import CommandError, ExitCode, Output, console, output_options, spell_out_terms
 from common.click_types import ExistingDirectory
 
@@ -88,6 +87,8 @@ class Writer:
         key = self.idempotency_key or secrets.token_hex(8)
         try:
             if self.keys is not None:
+                from cli.consortium.offline_signer import sign_record  # slow to import
+
                 record = sign_record(self.client, self.keys, path, body, idempotency_key=key)
                 return self.client.post_bytes(RECORDS_PATH, record, dry_run=self.dry_run)
             if self.dry_run:
