@@ -17,7 +17,6 @@ from typing import Any, BinaryIO
 import click
 from rich.cells import cell_len
 from rich.console import Console
-from rich.progress import Progress
 from rich.text import Text
 
 from cli.cells import flatten, format_times, is_timestamp, show_last_valid_times, to_csv, to_json
@@ -299,6 +298,8 @@ def progress_bar(description: str, total: int | None = None) -> Iterator[Callabl
     Yields:
         A function `update(completed, total=None, description=None)`. None keeps the last value.
     """
+    from rich.progress import Progress  # slow to import, and most commands have no progress
+
     is_terminal = error_console.is_terminal
     printed_s = started_s = time.monotonic()
     first: int | None = None  # a resumed step does not start at 0

@@ -3,13 +3,15 @@
 import re
 from collections.abc import Iterable
 from difflib import get_close_matches
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from cli.client import Client
 from cli.output import CommandError
 from common.id_prefix import normalize_id
-from common.terms.rows import Row
 from contracts.vocabularies import term_title
+
+if TYPE_CHECKING:  # it imports Babel, which `exchange get` does not need
+    from common.terms.rows import Row
 
 _VOCABULARY_LISTS = {"purpose": "purposes", "legal basis": "legal_bases"}
 

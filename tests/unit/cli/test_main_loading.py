@@ -71,6 +71,12 @@ def test_help_imports_no_command() -> None:
     assert ours == {"cli.context_option", "cli.lazy_group", "cli.main"}
 
 
+def test_exchange_get_imports_no_contract_registry_and_no_translations() -> None:
+    program = "import sys, cli.exchange; print(*sys.modules)"
+    imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert {"babel", "contracts.registry", "pydantic", "rich.progress"}.isdisjoint(imported)
+
+
 def test_summaries_are_the_first_lines_of_the_commands_help() -> None:
     assert {
         name: (main.commands[name].help or "").splitlines()[0] for name in SUMMARIES
