@@ -11,7 +11,7 @@ import yaml
 from benchmarks.features.catalogues import Catalogue
 from benchmarks.features.consortium import CONSUMER, PROVIDER, PURPOSE, CommandCost, Consortium
 from benchmarks.features.searches import RUNS, measure_node_ms, measure_searches, open_console
-from benchmarks.features.tables import Register
+from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
 from contracts.catalogue import Description
 from contracts.grants import GrantRequest
@@ -23,20 +23,21 @@ def measure_table(consortium: Consortium) -> Iterator[FeatureCost]:
         is_other_shape = consortium.settings.is_other_shape
         file = Register(rows, is_other_shape).write(consortium.directory / f"rows-{rows}.csv")
         heading, *lines = csv.reader(file.read_text(encoding="utf-8").splitlines())
-        if is_other_shape:
-            for line in (heading, *lines):
-                del line[-1]  # resident numbers would make it personal data
-            for line in lines:
+        position = heading.index(SUBJECT)
+        heading[position] = "entry"  # the table is not about persons
+        for number, line in enumerate(lines):
+            line[position] = f"entry-{number}"
+            if is_other_shape:
                 line[1] = f"{line[1]}，由街道办事处核实后登记。" * 8
-            with file.open("w", encoding="utf-8", newline="") as output:
-                csv.writer(output).writerows([heading, *lines])
+        with file.open("w", encoding="utf-8", newline="") as output:
+            csv.writer(output).writerows([heading, *lines])
         consortium.add_dataset(file, subject=None)
         grant_id = consortium.grant(file.stem, heading, "export")
         command = ("exchange", "get", grant_id, "--case=A-17", "--all", "--timeout-ms=60000")
         get = partial(consortium.run, CONSUMER, "app", *command)
         runs = [(get(), get("--format=csv")) for _ in range(3)]
         assert all(f"{rows} rows" in table.output for table, _ in runs)
-        assert all(lines[-1][-1] in each.output for run in runs for each in run)
+        assert all(lines[-1][position] in each.output for run in runs for each in run)
         table_ms, csv_ms = (1e3 * median(x.cpu_s for x in each) for each in zip(*runs, strict=True))
         figure = "`exchange get` as a table, CPU ms"
         yield FeatureCost(figure, f"{rows:,} rows", table_ms, "as CSV", csv_ms)
