@@ -7,17 +7,17 @@ and a search always reflects the snapshot that it reads. Callers check who may s
 import sys
 import threading
 from collections.abc import Hashable
-from functools import cached_property
+from functools import cache, cached_property
 from hashlib import sha256
 
 from cachetools import FIFOCache, cached
 
+from contracts.catalogue import get_dataset
 from contracts.grants import Grant
 from contracts.vocabularies import get_current_terms
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.cells import CellBuilder
 from node.web.console.page_context import PageContext
-from node.web.handlers.grant_descriptions import get_grant_dataset
 
 TEXT_CACHE_BYTES = 16 * 1024 * 1024
 """Enough for about 10,000 grants in one language. Others are described for each search."""
@@ -33,11 +33,13 @@ class GrantSearch:
         self._translator = ctx.translator
         self._view = view
         self._cells = cells
+        self._identify_dataset = cache(self._read_dataset_key)
         self._words = query.casefold().split()
 
     def matches(self, grant: Grant) -> bool:
         """Return whether each word occurs in a grant's text. Blocks."""
-        return all(map(self._describe(grant).__contains__, self._words))
+        text = _describe(self._get_key(grant), self._cells, grant)
+        return all(map(text.__contains__, self._words))
 
     @cached_property
     def _wording(self) -> bytes:
@@ -47,26 +49,32 @@ class GrantSearch:
         terms = get_current_terms(self._view)
         return sha256(repr((self._translator.tag, titles, terms)).encode()).digest()
 
+    def _read_dataset_key(self, provider: str, name: str) -> Hashable:
+        dataset = get_dataset(self._view, provider, name)
+        assert dataset is not None, "datasets are never deleted"
+        return dataset.document, dataset.removed
+
     def _get_key(self, grant: Grant) -> Hashable:
-        request, dataset = grant.request, get_grant_dataset(self._view, grant)
-        # The ID determines the parties, the dataset and whether it is an emergency.
-        words = (request.purpose, request.description, request.legal_reference, grant.reason)
+        request = grant.request
         return (
             self._wording,
-            grant.grant_id,
-            words,
+            self._identify_dataset(request.provider, request.dataset),
+            grant.grant_id,  # determines the parties, the dataset and whether it is an emergency
+            grant.reason,
+            request.purpose,
+            request.description,
+            request.legal_reference,
             request.fields,
-            dataset.document,
-            dataset.removed,
         )
 
-    @cached(
-        FIFOCache(TEXT_CACHE_BYTES, getsizeof=lambda text: 2 * sys.getsizeof(text) + _ENTRY_BYTES),
-        key=_get_key,
-        lock=threading.Lock(),
-    )
-    def _describe(self, grant: Grant) -> str:
-        request = grant.request
-        texts = [str(cell.value) for cell in self._cells.identify_grant(grant)]
-        texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
-        return " ".join(texts).casefold()
+
+@cached(
+    FIFOCache(TEXT_CACHE_BYTES, getsizeof=lambda text: 2 * sys.getsizeof(text) + _ENTRY_BYTES),
+    key=lambda key, _cells, _grant: key,
+    lock=threading.Lock(),
+)
+def _describe(_key: Hashable, cells: CellBuilder, grant: Grant) -> str:
+    request = grant.request
+    texts = [str(cell.value) for cell in cells.identify_grant(grant)]
+    texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
+    return " ".join(texts).casefold()

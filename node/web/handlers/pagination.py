@@ -37,6 +37,8 @@ def paginate[Item, Result](
     cursor: str | None,
     limit: int,
     convert: Callable[[Item], Result | None],
+    *,
+    containing: str | None = None,
 ) -> tuple[list[Result], str | None]:
     """Return one page of a key range, and the next cursor.
 
@@ -44,17 +46,18 @@ def paginate[Item, Result](
 
     Args:
         convert: Converts an item for the response, or returns None to skip it.
+        containing: A string that each wanted item has. Items without it are skipped unparsed.
     """
     limit = min(limit, department.node.config.http.page_max)
     after = decode_cursor(cursor, prefix=source.prefix)
     items: list[Result] = []
-    last = b""
+    last, needle = b"", (containing or "").encode()
     size = 0
     for scanned, (key, value) in enumerate(source.scan(after or b"")):
         if len(items) >= limit or scanned >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
             return items, encode_cursor(last)
         size += len(value)
-        item = convert(source.parse(value))
+        item = convert(source.parse(value)) if needle in value else None
         if item is not None:
             items.append(item)
         last = key

@@ -131,7 +131,7 @@ def test_repeated_searches_read_only_what_has_changed(
             await check_inbox(pair, visit, grant_ids[2], count_calls(monkeypatch, "listed_records"))
             await check_grants(pair, visit, grant_ids, count_reads)
             everything = await find_grants(visit, "q=e")
-            for name, value in (("SEARCHED_MAX", 3), ("PAGE_SIZE", 2), ("_BATCH_SIZE", 2)):
+            for name, value in (("SEARCHED_MAX", 3), ("PAGE_SIZE", 2), ("_FIRST_BATCH_SIZE", 2)):
                 monkeypatch.setattr(grants, name, value)
                 assert await find_grants(visit, "q=e") == everything
 

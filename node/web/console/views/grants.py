@@ -37,7 +37,8 @@ PAGE_SIZE = 50
 SEARCHED_MAX = 10_000
 """Grants that one page searches. It then links to the older ones."""
 
-_BATCH_SIZE = 500
+_FIRST_BATCH_SIZE = 200
+"""Grants that are read one by one. They fill a page, unless few of them match."""
 
 SCOPES = {
     "own": N_("My department’s"),
@@ -106,7 +107,7 @@ def _show_grants(ctx: PageContext) -> PageResponse:
     with open_snapshot(ctx.department) as view:
         grant_filter = GrantFilter(ctx, view, filters)
         for searched, grant_id in enumerate(_iter_newest(ctx, after)):
-            if searched == _BATCH_SIZE:  # few match, so most of the grants will be read
+            if searched == _FIRST_BATCH_SIZE:
                 view.prefetch(view.datasets())
                 view.prefetch(view.grants())
             grant = get_grant(view, bytes.fromhex(grant_id))
@@ -140,9 +141,10 @@ def _show_grants(ctx: PageContext) -> PageResponse:
 
 def _iter_newest(ctx: PageContext, after: str) -> Iterator[str]:
     stats = dashboard.get_usage_stats(ctx)
-    while grant_ids := stats.newest_grants(after, limit=_BATCH_SIZE):
-        yield from grant_ids
-        after = grant_ids[-1]
+    first = stats.newest_grants(after, limit=_FIRST_BATCH_SIZE)
+    yield from first
+    if len(first) == _FIRST_BATCH_SIZE:
+        yield from stats.newest_grants(first[-1], limit=SEARCHED_MAX)
 
 
 def _is_in_scope(view: LedgerView, grant: Grant, scope: str, department: str) -> bool:

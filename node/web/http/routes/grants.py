@@ -201,7 +201,10 @@ def list_grants(
             item = grant_view(view, grant_state, time_ms=now_ms)
             return item if overdue in (None, item.overdue) else None
 
-        items, next_cursor = paginate(department, view.grants(), cursor, limit, convert)
+        name = application or dataset or consumer or provider or status
+        items, next_cursor = paginate(
+            department, view.grants(), cursor, limit, convert, containing=name
+        )
     return GrantPage(items=items, next=next_cursor)
 
 
