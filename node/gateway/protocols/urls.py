@@ -6,8 +6,9 @@ provider's other services are translated too, because one API often refers to an
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
@@ -29,7 +30,16 @@ _MATCH_BYTES_MAX = 8192
 _BASE_URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?(/[\w.~%-]+)*", re.ASCII)
 _END_OF_BASE = r"(?![\w.:~%@-])"
 _URL_HEADERS = ("content-location", "location", "next-page", "operation-location")
-_LINK_MEMBER = r'(?:"(?:href|next|prev|previous|first|last|self)|nextLink)"\s{0,8}:\s{0,8}"'
+_LINK_MEMBERS = ('"href', '"next', '"prev', '"previous', '"first', '"last', '"self', "nextLink")
+"""How the names of the JSON members that hold links end, before their closing quote."""
+
+_REVERSED_MEMBER = re.compile(
+    rf'/\\?(?P<member>"\s{{0,8}}:\s{{0,8}}"(?:{"|".join(x[::-1] for x in _LINK_MEMBERS)}))'.encode()
+)
+"""Matches such a member from the slash that begins its value, backwards.
+
+A search is fast only if its pattern begins with a rare literal, and JSON is full of quotes.
+"""
 
 
 def check_base_url(url: str) -> None:
@@ -142,15 +152,36 @@ class UrlRewriter:
         is_file = dict(headers).get("content-disposition", "").lower().startswith("attachment")
         if not is_json or is_file or head.status == 206:
             return ReleasedResponse(head, body)
-        links = re.compile(f"{self._absolute}|(?P<member>{_LINK_MEMBER}){self._relative}".encode())
         start, body = peek_body(body, _PEEK_BYTES)
-        if len(start) <= _PEEK_BYTES and not links.search(start):
+        if len(start) <= _PEEK_BYTES and not self._find_links(start):
             return ReleasedResponse(head, body)
         head = withhold_headers(head, lambda name: is_digest(name) or name == "accept-ranges")
-        return ReleasedResponse(head, _substitute(links, self._replace_link, body))
+        return ReleasedResponse(head, self._replace_links(body))
 
-    def _replace_link(self, match: re.Match[bytes]) -> bytes:
-        return (match["member"] or b"") + self._replacements[match.lastgroup].encode()
+    def _find_links(self, data: bytes) -> list[tuple[int, re.Match[bytes]]]:
+        """Return the base URLs in JSON in order, each after the offset of its link or member."""
+        links = [(match.start(), match) for match in re.finditer(self._absolute.encode(), data)]
+        relative = re.compile(self._relative.encode())
+        for member in _REVERSED_MEMBER.finditer(data[::-1]):
+            if match := relative.match(data, len(data) - member.start("member")):
+                links.append((len(data) - member.end(), match))
+        return sorted(links, key=itemgetter(0))
+
+    def _replace_links(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Rewrite JSON in constant memory. A link may span chunks."""
+        buffer = b""
+        for chunk in chain(chunks, [None]):
+            buffer += chunk or b""
+            end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
+            pieces, position = [], 0
+            for start, match in self._find_links(buffer):
+                if position <= start < end:
+                    replacement = self._replacements[match.lastgroup].encode()
+                    pieces += (buffer[position : match.start()], replacement)
+                    position = match.end()
+            end = max(end, position)
+            yield b"".join((*pieces, buffer[position:end]))
+            buffer = buffer[end:]
 
     def _rewrite_header(self, name: str, value: str) -> str:
         pattern = self._absolute
@@ -175,24 +206,3 @@ def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
 def _build_pattern(base: str) -> str:
     """Match a base URL up to the end of a segment, also with the slashes escaped as in JSON."""
     return re.escape(base).replace("/", r"\\?/") + _END_OF_BASE
-
-
-def _substitute(
-    pattern: re.Pattern[bytes],
-    replacement: Callable[[re.Match[bytes]], bytes],
-    chunks: Iterator[bytes],
-) -> Iterator[bytes]:
-    """Like `re.sub`, in constant memory. A match may span chunks."""
-    buffer = b""
-    for chunk in chain(chunks, [None]):
-        buffer += chunk or b""
-        end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
-        position = 0
-        for match in pattern.finditer(buffer):
-            if match.start() >= end:
-                break
-            yield buffer[position : match.start()] + replacement(match)
-            position = match.end()
-        end = max(end, position)
-        yield buffer[position:end]
-        buffer = buffer[end:]
