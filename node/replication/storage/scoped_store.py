@@ -9,6 +9,8 @@ guess.
 | LevelDB key                     | value                                   |
 |---------------------------------|-----------------------------------------|
 | `d` scope, H(table), H(name)    | the encrypted value                     |
+| the same, ± one byte            | the guards of a large value             |
+| `d` scope                       | empty: the guard of its deleted values  |
 | `t` table, zero byte, scope     | empty: the scope has values in a table  |
 | `s` scope, table                | empty: the same, ordered by scope       |
 | the same two, for a list entry  | the LevelDB key of the listed value     |
@@ -42,6 +44,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from node.errors import VaultLocked
 from node.replication.replica.errors import StoreCorrupt
 from node.replication.storage.erasable_table import ErasableTable
+from node.replication.storage.guard_keys import add_guards
 from node.replication.storage.kv_store import PAGE_KEYS, KeyValueStore
 from node.replication.storage.scope_schedule import SCOPE_BYTES, ScopeSchedule, schedule_key
 from node.replication.storage.scope_schedule import Scope as Scope
@@ -54,6 +57,12 @@ CACHED_KEYS_MAX = 32_768
 
 STAGED_PUTS_MAX = 1_000
 """Maximum number of staged puts. Beyond it, `stage` writes them at once."""
+
+GUARDED_DELETES_MIN = 1_000
+"""A destroyed scope with this many values keeps a guard key in front of them.
+
+Until a compaction, a seek that ends before deleted keys steps over each of them.
+"""
 
 _NONCE_BYTES = 12
 _HASH_BYTES = 16
@@ -161,7 +170,7 @@ class ScopedStore:
         puts = dict.fromkeys(_markers(scope, table), b"")
         for name, content in values.items():
             store_key = _value_key(cipher, scope, table, name)
-            puts[store_key] = cipher.encrypt(store_key, content)
+            puts |= add_guards(store_key, cipher.encrypt(store_key, content))
         return puts
 
     def stage(self, puts: Mapping[bytes, bytes]) -> None:
@@ -207,7 +216,8 @@ class ScopedStore:
         if cipher is not None:
             prefix = b"d" + scope.to_bytes() + cipher.hash(table.encode())
             for store_key, stored in self._store.scan(prefix):
-                yield cipher.decrypt(store_key, stored)
+                if len(store_key) == len(prefix) + _HASH_BYTES:  # not a guard
+                    yield cipher.decrypt(store_key, stored)
 
     def prepare_list_entry(self, name: str, time_ms: int, store_key: bytes) -> dict[bytes, bytes]:
         """Return the puts that add a value to a list across scopes. Deleting them removes it.
@@ -265,9 +275,10 @@ class ScopedStore:
             references = self._find_rows(_hash_scope(scope, _BACK_REFERENCE))
             self._keyring.erase(row.payload + encoded for row in references)
             self._keyring.erase(_hash_scope(scope, kind) for kind in (_KEY, _BACK_REFERENCE))
-        store_keys = self._store.keys(b"d" + encoded)
+        prefix = b"d" + encoded
+        store_keys = self._store.keys(prefix, after=prefix)
         while page := list(islice(store_keys, PAGE_KEYS)):
-            self._store.write({}, page)
+            self._store.write({prefix: b""} if len(page) >= GUARDED_DELETES_MIN else {}, page)
         tables = [key[1 + SCOPE_BYTES :].decode() for key in self._store.keys(b"s" + encoded)]
         self._store.write({}, [key for table in tables for key in _markers(scope, table)])
 

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from node.gateway.exchange.vault.storage import VaultStorage
 from node.replication.credentials.identity import Identity
+from node.replication.storage.guard_keys import add_guards
 
 
 class SourceScanStore:
@@ -21,11 +22,12 @@ class SourceScanStore:
         """Replace what is stored for a source. Blocking."""
         if content != self.get(source):
             key = self._store_key(source)
-            self._storage.store.write({key: self._storage.cipher.encrypt(key, content)})
+            self._storage.store.write(add_guards(key, self._storage.cipher.encrypt(key, content)))
 
     def keep_only(self, sources: Iterable[str]) -> None:
         """Delete what is stored for any other source. Blocking."""
-        if removed := set(self._storage.store.keys(b"m")) - set(map(self._store_key, sources)):
+        kept = tuple(self._store_key(each)[:-1] for each in sources)  # with their guards
+        if removed := [key for key in self._storage.store.keys(b"m") if not key.startswith(kept)]:
             self._storage.store.write({}, removed)
 
     def _store_key(self, source: str) -> bytes:
