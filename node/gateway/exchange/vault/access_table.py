@@ -80,11 +80,13 @@ class AccessTable:
         """Add rows, each with its scope and tag, and set cursors by grant id, in one write."""
         puts = {self._cursor_key(key): encode(value) for key, value in cursors.items()}
         counts: dict[tuple[Scope, bytes], int] = {}
+        values: dict[Scope, dict[bytes, bytes]] = {}
         for scope, tag, row in rows:
             number = counts.get((scope, tag)) or self._count(scope, tag)
             counts[scope, tag] = number + 1
-            values = {self._row_name(tag, number): encode(row)}
-            puts |= self._scoped.prepare(scope, _TABLE, values)
+            values.setdefault(scope, {})[self._row_name(tag, number)] = encode(row)
+        for scope, encoded in values.items():
+            puts |= self._scoped.prepare(scope, _TABLE, encoded)
         self._scoped.write(puts)
 
     def find(self, scope: Scope, tag: bytes) -> list[AccessRow]:

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import batched
 from typing import NamedTuple
 
 from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
@@ -15,6 +16,9 @@ from node.gateway.exchange.vault.subject_counts import SubjectCounter, SubjectLi
 from node.replication.storage.scope_schedule import Scope
 from node.replication.storage.scoped_store import ScopedStore
 from node.system.threads import in_thread
+
+STORED_TAGS_MAX = 2_000
+"""New tags are stored this many at a time, because other exchanges wait meanwhile."""
 
 
 class SubjectTag(NamedTuple):
@@ -129,10 +133,10 @@ class SubjectStore:
         if subjects_max and tags:
             counted = self._select_counted(key, identifiers, [each.tag for each in tags])
             self.counter.reserve(scope, exchange_id, counted, subjects_max=subjects_max)
-        if computed:
+        for batch in batched(computed, STORED_TAGS_MAX, strict=False):
             with self._lock:
-                new = [name for name in computed if self._get_tag(scope, name) is None]
-                self._stage_tags(scope, computed)
+                new = [name for name in batch if self._get_tag(scope, name) is None]
+                self._stage_tags(scope, {name: computed[name] for name in batch})
                 if exchange_id is None:
                     self._refundable_subjects.difference_update(names)
                 else:
