@@ -110,11 +110,14 @@ def _compile_parts(positions: tuple[str, ...]) -> re.Pattern[str]:
 @lru_cache(maxsize=_CACHE_SIZE)
 def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
     """Return an expression whose matches may overlap, so that no number hides part of another."""
-    shapes = []
+    shapes, characters = [], ""
     for positions in sorted(map(parse_pattern, patterns), key=len, reverse=True):
+        characters += "".join(filter(str.isalnum, "".join(positions)))
         classes = _list_classes(positions)
         shapes.append(_SEPARATOR.join(classes))
         if all("0" in each for each in positions):  # A spreadsheet drops a leading zero.
             shapes.append(f"(?!{_COMPACT_DATE})" + "".join(classes[1:]))
     number = rf"(?=[0-9a-z]){_BOUNDARY}(?=({'|'.join(shapes)}){_BOUNDARY})"
-    return re.compile(number, re.IGNORECASE | re.ASCII)
+    # A search skips quickly to a class that heeds case. The number is then matched from there.
+    start = "".join(sorted({*characters.upper(), *characters.lower(), "0"}))
+    return re.compile(f"(?-i:[{start}])(?<={number}.)", re.IGNORECASE | re.ASCII)
