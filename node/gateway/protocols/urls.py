@@ -127,8 +127,7 @@ class UrlRewriter:
         return replace(call, query=self._rewrite_encoded(call.query)), body
 
     def _rewrite_json(self, text: str) -> str:
-        pattern = "|".join(f"({_build_caller_pattern(each)})" for each in self._services)
-        pattern = f"(?:{pattern}){_END_OF_BASE}".replace("/", r"\\?/")
+        pattern = (_build_caller_pattern(self._services) + _END_OF_BASE).replace("/", r"\\?/")
         return re.sub(pattern, self._get_service_url, text, flags=re.ASCII)
 
     def _rewrite_encoded(self, text: str) -> str:
@@ -136,8 +135,8 @@ class UrlRewriter:
             safe = "".join(each for each in ":/" if each in match[0])
             return quote(self._get_service_url(match), safe=safe)
 
-        pattern = "|".join(f"({_build_caller_pattern(each, ':/[]')})" for each in self._services)
-        return re.sub(rf"(?:{pattern})(?![\w.~-])", encode_like_link, text)
+        pattern = _build_caller_pattern(self._services, ":/[]")
+        return re.sub(rf"{pattern}(?![\w.~-])", encode_like_link, text)
 
     def _get_service_url(self, match: re.Match[str]) -> str:
         assert match.lastindex is not None
@@ -191,8 +190,11 @@ class UrlRewriter:
         return re.sub(pattern, lambda match: self._replacements[match.lastgroup], value)
 
 
-def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
-    """Match a caller's URL and optional base path, with `encodable` percent-encoded or not."""
+def _build_caller_pattern(services: Sequence[BaseUrls], encodable: str = "") -> str:
+    """Match a caller's URL and optional base path, with `encodable` percent-encoded or not.
+
+    Each service has a group. What they all begin with precedes the groups, for a fast search.
+    """
 
     def escape(text: str) -> str:
         return "".join(
@@ -200,7 +202,11 @@ def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
             for each in text
         )
 
-    return f"{escape(urls.caller_url)}(?:{escape(urls.base_path)})?"
+    groups = (
+        f"({escape(each.caller_url.removeprefix('http'))}(?:{escape(each.base_path)})?)"
+        for each in services
+    )
+    return f"http(?:{'|'.join(groups)})"
 
 
 def _build_pattern(base: str) -> str:
