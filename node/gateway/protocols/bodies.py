@@ -17,9 +17,13 @@ _PARAMETER = re.compile(rf'[ \t]*;[ \t]*(?:({_WORD})=(?:({_WORD})|"([^"\\]*)"))?
 _CHARSET_MENTION = re.compile(r"(?i)charset[\s*\d]*=")  # Also as in RFC 2231, or inside quotes.
 _MALFORMED_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _ASCII_SUPERSETS = ("us-ascii", "iso-8859-1", "windows-1252")
-# Express and PHP ignore what follows the first 1,000 parameters, and Express counts empty ones. The
-# margin is for the parameters that the provider's node adds.
-_FORM_FIELDS_MAX = 950
+
+FORM_FIELDS_MAX = 950
+"""Maximum number of parameters in a query or a form.
+
+Express and PHP ignore what follows the first 1,000 parameters, and Express counts empty ones. The
+margin is for the parameters that the provider's node adds.
+"""
 
 JSON_CHARSETS = ("utf-8", "gb2312", "gbk", "gb18030", *_ASCII_SUPERSETS)
 """The charsets in which services use JSON. None has a second encoding of an ASCII character."""
@@ -104,8 +108,8 @@ def split_query(text: str) -> list[tuple[str, str]]:
 
     Some services also split at semicolons. The parameters that only they see come last.
     """
-    if text.count("&") + text.count(";") >= _FORM_FIELDS_MAX:
-        raise invalid_call(f"send at most {_FORM_FIELDS_MAX} parameters")
+    if text.count("&") + text.count(";") >= FORM_FIELDS_MAX:
+        raise invalid_call(f"send at most {FORM_FIELDS_MAX} parameters")
     pieces = [each for each in text.split("&") if each]
     pieces += [part for each in pieces for part in each.split(";")[1:] if "=" in part]
     pairs = (each.partition("=") for each in pieces)
@@ -191,7 +195,9 @@ def _read_urlencoded(data: bytes, media_type: MediaType) -> Iterator[tuple[str, 
 def _read_multipart(data: bytes, media_type: MediaType) -> Iterator[tuple[str, object]]:
     """Read a form (RFC 7578) that has no preamble, epilogue or stray boundary to hide a part in."""
     boundary = media_type.parameters.get("boundary", "").encode()
-    sections = data.split(b"--" + boundary, _FORM_FIELDS_MAX)
+    sections = data.split(b"--" + boundary, FORM_FIELDS_MAX)
+    if boundary and b"--" + boundary in sections[-1]:
+        raise invalid_call(f"send a multipart body of fewer than {FORM_FIELDS_MAX} parts")
     if (
         not boundary
         or re.search(rb"(?i)[;,]|boundary\s*=", boundary)

@@ -2,13 +2,20 @@
 
 import hashlib
 import shlex
+from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
 
 from contracts.catalogue import Dataset
 from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, encode_call
 from node.gateway.protocols import rest, soap
 from node.gateway.protocols.headers import check_request_headers, select_request_headers
-from node.gateway.protocols.identifiers import get_subject_field, read_named_identifiers
+from node.gateway.protocols.identifiers import (
+    get_subject_field,
+    iter_distinct,
+    iter_named_identifiers,
+)
 from node.gateway.protocols.json import InvalidJson
 from node.gateway.protocols.messages import HttpRequest, OperationMatch, ParsedRequest, invalid_call
 from node.gateway.protocols.urls import check_base_url
@@ -52,13 +59,6 @@ def parse_request(
         each.expression.lower() for each in operation.request_subjects if each.location == "header"
     }
     values = [*match.values, *((name, value) for name, value in headers if name in subject_headers)]
-    subjects = {
-        identifier
-        for source, value in values
-        for identifier in read_named_identifiers(
-            get_subject_field(dataset, patterns), source, value
-        )
-    }
     call = Call(
         operation=operation.name,
         method="HEAD" if request.method == "HEAD" else operation.method,
@@ -67,12 +67,35 @@ def parse_request(
         headers=headers,
         body_sha256=hashlib.sha256(request.body).hexdigest(),
         body_bytes=len(request.body),
-        subjects=tuple(sorted(subjects)),
+        subjects=_read_subjects(dataset, patterns, values),
         base_url="" if is_soap else request.base_url,
     )
-    if len(encode_call(call)) > QUERY_BYTES_MAX:
-        raise invalid_call(f"the URL, headers and identifiers exceed {QUERY_BYTES_MAX} bytes")
+    _check_size(len(encode_call(call)))
     return ParsedRequest(operation, call, request.body, match.xroad)
+
+
+def _read_subjects(
+    dataset: Dataset, patterns: tuple[str, ...], values: Sequence[tuple[str, object]]
+) -> tuple[str, ...]:
+    """Return the identifiers in located values, sorted. Stop as soon as they are too many."""
+    subjects: set[str] = set()
+    size_bytes = 0
+    for source, pairs in groupby(values, key=itemgetter(0)):
+        field = get_subject_field(dataset, patterns)
+        for value in iter_distinct(value for _, value in pairs):
+            for identifier in iter_named_identifiers(field, source, value):
+                size_bytes += 0 if identifier in subjects else len(identifier)
+                _check_size(size_bytes)
+                subjects.add(identifier)
+    return tuple(sorted(subjects))
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > QUERY_BYTES_MAX:
+        raise invalid_call(
+            f"the URL, headers and identifiers exceed {QUERY_BYTES_MAX} bytes; shorten them, or "
+            "name fewer persons in one request"
+        )
 
 
 def _check_declared(dataset: Dataset, match: OperationMatch) -> None:

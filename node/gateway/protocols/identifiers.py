@@ -1,6 +1,7 @@
 """Reads the identifiers of persons from the values that subject locators select."""
 
 import re
+from collections.abc import Iterable, Iterator
 
 from common.identifiers import (
     NumberFormat,
@@ -42,8 +43,20 @@ def get_subject_field(dataset: Dataset, patterns: tuple[str, ...]) -> SourceFiel
     return field
 
 
-def read_named_identifiers(field: SourceField, source: str, value: object) -> list[str]:
-    """Return the identifiers to tag for a value of a request.
+def iter_distinct(values: Iterable[object]) -> Iterator[object]:
+    """Yield values without repeating a string or a number. A body may name one person often."""
+    seen: set[object] = set()
+    for value in values:
+        if isinstance(value, str | Number):
+            key = (value.text,) if isinstance(value, Number) else value  # 1.0 is not 1
+            if key in seen:
+                continue
+            seen.add(key)
+        yield value
+
+
+def iter_named_identifiers(field: SourceField, source: str, value: object) -> Iterator[str]:
+    """Yield the identifiers to tag for a value of a request.
 
     Args:
         source: The parameter, header or expression that selected the value.
@@ -64,8 +77,7 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
         tokens = value.split(",")
         is_fhir = all(map(_FHIR_TOKEN.fullmatch, tokens))
         values = list(tokens) if is_fhir else split_list(field, value)
-    identifiers = []
-    for each in values:
+    for each in iter_distinct(values):
         number = read_number(each)
         # An official number can look like one with an exponent, such as Finland's 010124E1234.
         if _UNUSUAL_NUMBER.fullmatch(number) and not NumberFormat(field.patterns).is_official(
@@ -76,8 +88,7 @@ def read_named_identifiers(field: SourceField, source: str, value: object) -> li
             remedy = describe_service_format(field.patterns, field.spelling)
             raise invalid_call(f"{source} must be a resident number; {remedy}")
         if 0 < len(number) <= _LENGTH_MAX:
-            identifiers.append(derive_forwarded_identifier(field, number))
-    return identifiers
+            yield derive_forwarded_identifier(field, number)
 
 
 def convert_spelled(field: SourceField, value: object) -> object:
@@ -99,7 +110,7 @@ def split_list(field: SourceField, value: object) -> list[object]:
     items = [each for each in _LIST_SEPARATOR.split(value) if each]
     # With their leading zeros restored, the groups of `9999 90 019` would be three other persons.
     parse = NumberFormat(field.patterns).parse
-    is_list = len(items) > 1 and all(parse(read_number(each), pad=False) for each in items)
+    is_list = len(items) > 1 and all(parse(read_number(x), pad=False) for x in iter_distinct(items))
     return list(items) if is_list else [value]
 
 

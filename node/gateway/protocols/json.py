@@ -2,13 +2,14 @@
 
 import json
 import re
+from collections.abc import Iterable
 from functools import cached_property, lru_cache
 from typing import Any, NoReturn
 
 import jsonpath
 
 REQUEST_VALUES_MAX = 200_000
-"""Values in a request, estimated from its commas and brackets. Each takes about 1 kB to search."""
+"""Values in a request, estimated from its commas and brackets. Each takes about 100 bytes."""
 
 REQUEST_DEPTH_MAX = 200
 """Nested arrays and objects in a request. The parser's own limit depends on Python's version."""
@@ -48,6 +49,22 @@ class RequestObject(dict[str, Any]):
         for name in self:
             spellings.setdefault(fold_name(name), []).append(name)
         return spellings
+
+
+class _Node(jsonpath.JSONPathMatch):
+    """A node without its path, parent and children, so that a search keeps none that it passed."""
+
+    __slots__ = ()
+
+    def add_child(self, *children: jsonpath.JSONPathMatch) -> None:
+        pass
+
+    def new_child(self, obj: object, key: int | str) -> jsonpath.JSONPathMatch:
+        return _create_node(obj, self.root)
+
+
+def _create_node(value: object, document: Any) -> _Node:
+    return _Node(filter_context={}, obj=value, parent=None, path="", parts=(), root=document)
 
 
 def fold_case(text: str) -> str:
@@ -106,7 +123,7 @@ def _exceeds_depth(document: Any, depth_max: int) -> bool:
 
 def find_values(document: Any, expression: str) -> list[Any]:
     """Return the values that a query selects, with arrays flattened by one level."""
-    selected = (match.obj for match in _select(document, _compile(expression)))
+    selected = _select(document, _compile(expression))
     return [item for each in selected for item in (each if isinstance(each, list) else [each])]
 
 
@@ -120,12 +137,15 @@ def _compile(expression: str) -> jsonpath.JSONPath:
     return query
 
 
-def _select(document: Any, query: jsonpath.JSONPath) -> list[jsonpath.JSONPathMatch]:
+def _select(document: Any, query: jsonpath.JSONPath) -> list[Any]:
     # A string may be a document that was encoded twice, whose content no query would see.
     if not isinstance(document, dict | list | None):
         raise InvalidJson("the JSON is neither an object nor an array")
+    nodes: Iterable[jsonpath.JSONPathMatch] = [_create_node(document, document)]
     try:
-        return list(query.finditer(document))
+        for segment in query.segments:
+            nodes = segment.resolve(nodes)
+        return [node.obj for node in nodes]
     except jsonpath.JSONPathError, RecursionError:
         raise InvalidJson("the JSON is nested too deeply") from None
 

@@ -14,6 +14,7 @@ from node.gateway.protocols.identifiers import (
     convert_spelled,
     get_subject_field,
     hides_resident,
+    iter_distinct,
     read_number,
     split_list,
 )
@@ -64,9 +65,9 @@ def find_subjects(
         if "xml" in expressions:
             values += _find_in_xml(start, content_type, expressions["xml"])
     field = get_subject_field(dataset, patterns)
-    values = [convert_spelled(field, each) for each in values]
+    values = [convert_spelled(field, each) for each in iter_distinct(values)]
     values = [each for each in values if not read_number(each).endswith(_SENTENCE_ENDS)]
-    values = [item for each in values for item in split_list(field, each)]
+    values = list(iter_distinct(item for each in values for item in split_list(field, each)))
     if any(hides_resident(field, each) for each in values):
         on_unreadable()
     numbers = filter(None, map(read_number, values))

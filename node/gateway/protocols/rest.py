@@ -53,7 +53,10 @@ _RESERVED_NAMES = ("_method", "_charset")  # As folded by `fold_name`.
 _RESERVED_UNLESS_DECLARED = re.compile(r"_(url|path|route)|restroute|accesstoken|\$httpheaders")
 """Parameters with which frameworks override the path, the credentials or the headers."""
 _HTTP_METHOD = re.compile(r"(?i)\s*(get|head|post|put|patch|merge|delete)\s*")
-_DANGEROUS_TEXT = re.compile(r"""(?i)(\A|[&;="'])[\s+]*[_.]method\b|<!(entity|doctype(?! html>))""")
+# Each of these begins with a literal or a class of them. Otherwise a search is ten times as slow.
+_METHOD_OVERRIDE = re.compile(r"""[&;="'][\s+]*+[_.](?i:method)\b""")
+_DTD = re.compile(r"<!(?i:entity|doctype(?! html>))")
+_PERCENT_ENCODED = re.compile(r"%[0-9A-Fa-f]{2}(?:%[0-9A-Fa-f]{2})*+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -382,8 +385,9 @@ def _read_body(candidates: Sequence[Operation], request: HttpRequest) -> Body:
 
 def _check_unparsed_body(data: bytes) -> None:
     """Refuse a body that has a method override or a DTD if it is read as a form, JSON or XML."""
-    text = unescape_json(unquote(data.replace(b"\0", b"").decode("latin-1")))
-    if _DANGEROUS_TEXT.search(text):
+    text = "&" + data.replace(b"\0", b"").decode("latin-1")
+    text = unescape_json(_PERCENT_ENCODED.sub(lambda match: unquote(match[0]), text))
+    if _METHOD_OVERRIDE.search(text) or _DTD.search(text):
         raise invalid_call("the body may override the method with _method, or has a DTD; remove it")
 
 

@@ -1,8 +1,7 @@
 """Parses XML bodies safely, and finds the identifiers of data subjects in them."""
 
 import re
-from collections.abc import Collection, Iterator
-from copy import deepcopy
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from urllib.parse import unquote
 
@@ -46,17 +45,8 @@ class XmlDocument:
         text = _decode(data, content_type)
         if _DOCTYPE.match(text):
             raise InvalidXml("the XML has a document type declaration; remove it")
-        parser = etree.XMLParser(
-            encoding="utf-8",
-            resolve_entities=False,
-            no_network=True,
-            strip_cdata=False,
-            huge_tree=True,  # Allows large inline documents. Callers limit the size of the data.
-        )
-        try:
-            self.root: Element = etree.fromstring(text.encode(), parser)
-        except etree.XMLSyntaxError as error:
-            raise InvalidXml(f"the XML is not well-formed at line {error.lineno}") from None
+        self._utf8 = text.encode()
+        self.root = _parse(self._utf8)
         if self.root.getroottree().docinfo.xml_version != "1.0":
             raise InvalidXml("only XML 1.0 is supported")
         _check_nesting(self.root)
@@ -88,8 +78,7 @@ class XmlDocument:
             InvalidXml: The expression does not select nodes, or the document has references.
         """
         selected = self._select(expression)
-        elements = (each for each in selected if isinstance(each, Element))
-        wrappers = {ancestor for each in elements for ancestor in each.iterancestors()}
+        wrappers = _find_ancestors(each for each in selected if isinstance(each, Element))
         values = (_read_value(each, is_wrapper=each in wrappers) for each in selected)
         return [value for value in values if value]
 
@@ -106,7 +95,7 @@ class XmlDocument:
     def _without_namespaces(self) -> Element:
         if self.root.xpath(_HAS_REFERENCES):
             raise InvalidXml("the XML has references (href, multiRef); write the values in place")
-        root = deepcopy(self.root)
+        root = _parse(self._utf8)  # unlike a copy, this releases the GIL
         for element in root.iter(etree.Element):
             element.tag = get_local_name(element)
             for name, value in element.items():
@@ -117,6 +106,20 @@ class XmlDocument:
                     del element.attrib[name]
                     element.set(local_name, value)
         return root
+
+
+def _parse(utf8: bytes) -> Element:
+    parser = etree.XMLParser(
+        encoding="utf-8",
+        resolve_entities=False,
+        no_network=True,
+        strip_cdata=False,
+        huge_tree=True,  # Allows large inline documents. Callers limit the size of the data.
+    )
+    try:
+        return etree.fromstring(utf8, parser)
+    except etree.XMLSyntaxError as error:
+        raise InvalidXml(f"the XML is not well-formed at line {error.lineno}") from None
 
 
 def get_local_name(element: Element) -> str:
@@ -140,12 +143,21 @@ def read_text(element: Element) -> str:
     return element.text or ""
 
 
+def _find_ancestors(elements: Iterable[Element]) -> set[Element]:
+    ancestors: set[Element] = set()
+    for element in elements:
+        while (parent := element.getparent()) is not None and parent not in ancestors:
+            ancestors.add(parent)
+            element = parent
+    return ancestors
+
+
 def _read_value(selected: object, *, is_wrapper: bool) -> object:
     if not isinstance(selected, Element):
         return selected.strip() if isinstance(selected, str) else ""
     if is_wrapper and not selected.xpath("text()[normalize-space()]"):
         return ""
-    text = str(selected.xpath("string()")).strip()
+    text = str(selected.xpath("string()") if len(selected) else selected.text or "").strip()
     return ... if text and get_children(selected) else text
 
 
@@ -162,7 +174,10 @@ def _check_nesting(root: Element) -> None:
     for event, item in etree.iterwalk(root, events=("start", "end", "start-ns", "end-ns")):
         depth += 1 if event.startswith("start") else -1
         if depth > NESTING_MAX or (isinstance(item, Element) and len(item.attrib) > NESTING_MAX):
-            raise InvalidXml("the XML is nested too deeply or has too many attributes")
+            raise InvalidXml(
+                f"the XML is nested too deeply or has too many attributes (more than "
+                f"{NESTING_MAX}); simplify it"
+            )
 
 
 def _decode(data: bytes, content_type: str) -> str:
