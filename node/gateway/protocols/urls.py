@@ -26,6 +26,9 @@ BASE_URL_LENGTH_MAX = 500
 _PEEK_BYTES = 1024 * 1024
 """A larger JSON body loses its digest headers even if it has no link, because it is streamed."""
 
+_SEARCH_BYTES_MIN = 256 * 1024
+"""This much is searched at a time, because its last `_MATCH_BYTES_MAX` are searched again."""
+
 _MATCH_BYTES_MAX = 8192
 _BASE_URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?(/[\w.~%-]+)*", re.ASCII)
 _END_OF_BASE = r"(?![\w.:~%@-])"
@@ -33,10 +36,12 @@ _URL_HEADERS = ("content-location", "location", "next-page", "operation-location
 _LINK_MEMBERS = ('"href', '"next', '"prev', '"previous', '"first', '"last', '"self', "nextLink")
 """How the names of the JSON members that hold links end, before their closing quote."""
 
-_REVERSED_MEMBER = re.compile(
-    rf'/\\?(?P<member>"\s{{0,8}}:\s{{0,8}}"(?:{"|".join(x[::-1] for x in _LINK_MEMBERS)}))'.encode()
-)
-"""Matches such a member from the slash that begins its value, backwards.
+_REVERSED_MEMBER = rf'"\s{{0,8}}+:\s{{0,8}}+"(?:{"|".join(name[::-1] for name in _LINK_MEMBERS)})'
+_MEMBER_SEARCHES = {
+    slash: re.compile(re.escape(slash[::-1]) + f"({_REVERSED_MEMBER})".encode())
+    for slash in (b"/", b"\\/")
+}
+"""Match such a member in reversed JSON, from each spelling of the slash that begins its value.
 
 A search is fast only if its pattern begins with a rare literal, and JSON is full of quotes.
 """
@@ -161,8 +166,11 @@ class UrlRewriter:
         """Return the base URLs in JSON in order, each after the offset of its link or member."""
         links = [(match.start(), match) for match in re.finditer(self._absolute.encode(), data)]
         relative = re.compile(self._relative.encode())
-        for member in _REVERSED_MEMBER.finditer(data[::-1]):
-            if match := relative.match(data, len(data) - member.start("member")):
+        backwards = bytearray(data)
+        backwards.reverse()
+        searches = (search for slash, search in _MEMBER_SEARCHES.items() if slash[0] in data)
+        for member in chain.from_iterable(each.finditer(backwards) for each in searches):
+            if match := relative.match(data, len(data) - member.start(1)):
                 links.append((len(data) - member.end(), match))
         return sorted(links, key=itemgetter(0))
 
@@ -171,6 +179,8 @@ class UrlRewriter:
         buffer = b""
         for chunk in chain(chunks, [None]):
             buffer += chunk or b""
+            if chunk is not None and len(buffer) < _SEARCH_BYTES_MIN:
+                continue
             end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
             pieces, position = [], 0
             for start, match in self._find_links(buffer):

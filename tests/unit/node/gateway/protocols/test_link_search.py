@@ -54,11 +54,13 @@ def test_same_links_are_rewritten(rewriter: UrlRewriter, pieces: list[str], size
     chunks = [data[start : start + size] for start in range(0, len(data), size)]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(urls, "_PEEK_BYTES", size)
+        patch.setattr(urls, "_SEARCH_BYTES_MIN", size)
         patch.setattr(urls, "_MATCH_BYTES_MAX", 80)
         assert rewrite(rewriter, chunks) == rewrite_plainly(rewriter, data)
 
 
-def test_link_is_rewritten_wherever_a_chunk_ends() -> None:
+def test_link_is_rewritten_wherever_a_chunk_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(urls, "_SEARCH_BYTES_MIN", 0)
     links = b'{"previous" : "\\/api\\/1", "a": "/api", "b": "https://service:81/api/types"}'
     start = b" " * (urls._PEEK_BYTES + 1)
     data = start + links + b" " * urls._MATCH_BYTES_MAX
@@ -69,6 +71,7 @@ def test_link_is_rewritten_wherever_a_chunk_ends() -> None:
 
 
 def test_each_search_skips_to_a_literal(capsys: pytest.CaptureFixture[str]) -> None:
-    for pattern in (REWRITERS[1]._absolute.encode(), urls._REVERSED_MEMBER.pattern):
+    members = (each.pattern for each in urls._MEMBER_SEARCHES.values())
+    for pattern in (REWRITERS[1]._absolute.encode(), *members):
         re.compile(pattern, re.DEBUG)
         assert re.search(r"^ +prefix \[", capsys.readouterr().out, re.MULTILINE)
