@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 import jsonpath
 
 REQUEST_VALUES_MAX = 200_000
-"""Values in a request, estimated from its commas and brackets. Each takes about 100 bytes."""
+"""Values in a request, estimated from its commas and brackets."""
 
 REQUEST_DEPTH_MAX = 200
 """Nested arrays and objects in a request. The parser's own limit depends on Python's version."""

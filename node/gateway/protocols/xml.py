@@ -175,7 +175,7 @@ def _check_nesting(root: Element) -> None:
         depth += 1 if event.startswith("start") else -1
         if depth > NESTING_MAX or (isinstance(item, Element) and len(item.attrib) > NESTING_MAX):
             raise InvalidXml(
-                f"the XML is nested too deeply or has too many attributes (more than "
+                "the XML is nested too deeply or has too many attributes (more than "
                 f"{NESTING_MAX}); simplify it"
             )
 
