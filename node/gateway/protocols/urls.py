@@ -182,7 +182,8 @@ class UrlRewriter:
             if chunk is not None and len(buffer) < _SEARCH_BYTES_MIN:
                 continue
             end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
-            pieces, position = [], 0
+            pieces: list[bytes] = []
+            position = 0
             for start, match in self._find_links(buffer):
                 if position <= start < end:
                     replacement = self._replacements[match.lastgroup].encode()
