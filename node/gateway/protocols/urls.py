@@ -6,8 +6,9 @@ provider's other services are translated too, because one API often refers to an
 """
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
+from operator import itemgetter
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
@@ -25,11 +26,25 @@ BASE_URL_LENGTH_MAX = 500
 _PEEK_BYTES = 1024 * 1024
 """A larger JSON body loses its digest headers even if it has no link, because it is streamed."""
 
+_SEARCH_BYTES_MIN = 256 * 1024
+"""This much is searched at a time, because its last `_MATCH_BYTES_MAX` are searched again."""
+
 _MATCH_BYTES_MAX = 8192
 _BASE_URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:\d{1,5})?(/[\w.~%-]+)*", re.ASCII)
 _END_OF_BASE = r"(?![\w.:~%@-])"
 _URL_HEADERS = ("content-location", "location", "next-page", "operation-location")
-_LINK_MEMBER = r'(?:"(?:href|next|prev|previous|first|last|self)|nextLink)"\s{0,8}:\s{0,8}"'
+_LINK_MEMBERS = ('"href', '"next', '"prev', '"previous', '"first', '"last', '"self', "nextLink")
+"""How the names of the JSON members that hold links end, before their closing quote."""
+
+_REVERSED_MEMBER = rf'"\s{{0,8}}+:\s{{0,8}}+"(?:{"|".join(name[::-1] for name in _LINK_MEMBERS)})'
+_MEMBER_SEARCHES = {
+    slash: re.compile(re.escape(slash[::-1]) + f"({_REVERSED_MEMBER})".encode())
+    for slash in (b"/", b"\\/")
+}
+"""Match such a member in reversed JSON, from each spelling of the slash that begins its value.
+
+A search is fast only if its pattern begins with a rare literal, and JSON is full of quotes.
+"""
 
 
 def check_base_url(url: str) -> None:
@@ -117,8 +132,7 @@ class UrlRewriter:
         return replace(call, query=self._rewrite_encoded(call.query)), body
 
     def _rewrite_json(self, text: str) -> str:
-        pattern = "|".join(f"({_build_caller_pattern(each)})" for each in self._services)
-        pattern = f"(?:{pattern}){_END_OF_BASE}".replace("/", r"\\?/")
+        pattern = (_build_caller_pattern(self._services) + _END_OF_BASE).replace("/", r"\\?/")
         return re.sub(pattern, self._get_service_url, text, flags=re.ASCII)
 
     def _rewrite_encoded(self, text: str) -> str:
@@ -126,8 +140,8 @@ class UrlRewriter:
             safe = "".join(each for each in ":/" if each in match[0])
             return quote(self._get_service_url(match), safe=safe)
 
-        pattern = "|".join(f"({_build_caller_pattern(each, ':/[]')})" for each in self._services)
-        return re.sub(rf"(?:{pattern})(?![\w.~-])", encode_like_link, text)
+        pattern = _build_caller_pattern(self._services, ":/[]")
+        return re.sub(rf"{pattern}(?![\w.~-])", encode_like_link, text)
 
     def _get_service_url(self, match: re.Match[str]) -> str:
         assert match.lastindex is not None
@@ -142,15 +156,42 @@ class UrlRewriter:
         is_file = dict(headers).get("content-disposition", "").lower().startswith("attachment")
         if not is_json or is_file or head.status == 206:
             return ReleasedResponse(head, body)
-        links = re.compile(f"{self._absolute}|(?P<member>{_LINK_MEMBER}){self._relative}".encode())
         start, body = peek_body(body, _PEEK_BYTES)
-        if len(start) <= _PEEK_BYTES and not links.search(start):
+        if len(start) <= _PEEK_BYTES and not self._find_links(start):
             return ReleasedResponse(head, body)
         head = withhold_headers(head, lambda name: is_digest(name) or name == "accept-ranges")
-        return ReleasedResponse(head, _substitute(links, self._replace_link, body))
+        return ReleasedResponse(head, self._replace_links(body))
 
-    def _replace_link(self, match: re.Match[bytes]) -> bytes:
-        return (match["member"] or b"") + self._replacements[match.lastgroup].encode()
+    def _find_links(self, data: bytes) -> list[tuple[int, re.Match[bytes]]]:
+        """Return the base URLs in JSON in order, each after the offset of its link or member."""
+        links = [(match.start(), match) for match in re.finditer(self._absolute.encode(), data)]
+        relative = re.compile(self._relative.encode())
+        backwards = bytearray(data)
+        backwards.reverse()
+        searches = (search for slash, search in _MEMBER_SEARCHES.items() if slash[0] in data)
+        for member in chain.from_iterable(each.finditer(backwards) for each in searches):
+            if match := relative.match(data, len(data) - member.start(1)):
+                links.append((len(data) - member.end(), match))
+        return sorted(links, key=itemgetter(0))
+
+    def _replace_links(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Rewrite JSON in constant memory. A link may span chunks."""
+        buffer = b""
+        for chunk in chain(chunks, [None]):
+            buffer += chunk or b""
+            if chunk is not None and len(buffer) < _SEARCH_BYTES_MIN:
+                continue
+            end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
+            pieces: list[bytes] = []
+            position = 0
+            for start, match in self._find_links(buffer):
+                if position <= start < end:
+                    replacement = self._replacements[match.lastgroup].encode()
+                    pieces += (buffer[position : match.start()], replacement)
+                    position = match.end()
+            end = max(end, position)
+            yield b"".join((*pieces, buffer[position:end]))
+            buffer = buffer[end:]
 
     def _rewrite_header(self, name: str, value: str) -> str:
         pattern = self._absolute
@@ -160,8 +201,11 @@ class UrlRewriter:
         return re.sub(pattern, lambda match: self._replacements[match.lastgroup], value)
 
 
-def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
-    """Match a caller's URL and optional base path, with `encodable` percent-encoded or not."""
+def _build_caller_pattern(services: Sequence[BaseUrls], encodable: str = "") -> str:
+    """Match a caller's URL and optional base path, with `encodable` percent-encoded or not.
+
+    Each service has a group. What they all begin with precedes the groups, for a fast search.
+    """
 
     def escape(text: str) -> str:
         return "".join(
@@ -169,30 +213,13 @@ def _build_caller_pattern(urls: BaseUrls, encodable: str = "") -> str:
             for each in text
         )
 
-    return f"{escape(urls.caller_url)}(?:{escape(urls.base_path)})?"
+    groups = (
+        f"({escape(each.caller_url.removeprefix('http'))}(?:{escape(each.base_path)})?)"
+        for each in services
+    )
+    return f"http(?:{'|'.join(groups)})"
 
 
 def _build_pattern(base: str) -> str:
     """Match a base URL up to the end of a segment, also with the slashes escaped as in JSON."""
     return re.escape(base).replace("/", r"\\?/") + _END_OF_BASE
-
-
-def _substitute(
-    pattern: re.Pattern[bytes],
-    replacement: Callable[[re.Match[bytes]], bytes],
-    chunks: Iterator[bytes],
-) -> Iterator[bytes]:
-    """Like `re.sub`, in constant memory. A match may span chunks."""
-    buffer = b""
-    for chunk in chain(chunks, [None]):
-        buffer += chunk or b""
-        end = len(buffer) if chunk is None else len(buffer) - _MATCH_BYTES_MAX
-        position = 0
-        for match in pattern.finditer(buffer):
-            if match.start() >= end:
-                break
-            yield buffer[position : match.start()] + replacement(match)
-            position = match.end()
-        end = max(end, position)
-        yield buffer[position:end]
-        buffer = buffer[end:]
