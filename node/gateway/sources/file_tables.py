@@ -204,5 +204,6 @@ def create_database(
     database.execute("SET allowed_paths = [?]", [handle.path])
     database.execute("SET enable_external_access = false")
     database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000
+    database.execute("SET GLOBAL parquet_metadata_cache = true")  # A wide table has much of it.
     database.execute("SET lock_configuration = true")
     return database

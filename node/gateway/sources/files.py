@@ -58,6 +58,7 @@ from node.gateway.sources.casts import (
     select_losslessly,
 )
 from node.gateway.sources.coercion import LEADING_ZERO_PATTERN, UnconvertibleText
+from node.gateway.sources.column_queries import ColumnMemo, EditionMemo, select_cells
 from node.gateway.sources.digests import LocalFile
 from node.gateway.sources.editions import EditionLoader, EditionPending, read_version
 from node.gateway.sources.file_checks import ColumnReport, EditionFault
@@ -85,8 +86,6 @@ from node.gateway.sources.subject_fields import (
     check_numeric_lookups,
 )
 
-DESCRIBE_TIMEOUT_S = 60.0
-
 FIELD_SETS_MAX = 16
 """For how many sets of fields an edition's findings are cached. A dataset has one."""
 
@@ -112,6 +111,7 @@ class _OpenFile:
     table: FileTable
     database: duckdb.DuckDBPyConnection
     written: tuple[int, int]
+    memo: EditionMemo = field(default_factory=EditionMemo)
     lock: threading.RLock = field(default_factory=threading.RLock)
     reports: LRUCache[object, ColumnReport] = field(
         default_factory=lambda: LRUCache(4 * FIELDS_MAX)
@@ -287,22 +287,31 @@ class FileSource(Source):
                 columns.append(Column(name, get_field_type(native) if is_typed else None, native))
             return tuple(columns)
 
-    def query_column(self, field: str, select: str, **parameters: object) -> list[tuple[Any, ...]]:
-        """Run a query over one field's cells, without converting them. Drafts use this.
+    def query_columns(
+        self, fields: Sequence[str], select: str, **parameters: object
+    ) -> list[tuple[Any, ...]]:
+        """Run a query over the cells of some fields, without converting them. Drafts use this.
 
         Args:
-            select: Reads the table `cells`. Its columns are `value` (a string), `is_typed` (see
-                `FileTable.has_typed_cells`) and `number`.
+            select: Reads the table `cells`. Its columns are `field` (an index into `fields`),
+                `value` (a string), `is_typed` (see `FileTable.has_typed_cells`) and `number`.
 
         Raises:
-            SourceDataError, SourceUnavailable: The column cannot be read.
+            SourceDataError, SourceUnavailable: A column cannot be read.
         """
-        with self._open() as file, _connect(file, DESCRIBE_TIMEOUT_S) as cursor:
-            index = self._find_column(file.table, field)
-            is_typed = f"n{index}" if file.table.has_typed_cells else "false"
-            columns = f"c{index}::VARCHAR AS value, {is_typed} AS is_typed, number"
-            cells = f"FROM {file.table.relation} SELECT {columns}"
+        with self._open() as file, _connect(file, SCAN_TIMEOUT_S) as cursor:
+            indexes = [self._find_column(file.table, each) for each in fields]
+            cells = select_cells(file.table, indexes)
             return cursor.execute(f"WITH cells AS ({cells}) {select}", parameters).fetchall()
+
+    def get_memo(self, field: str) -> ColumnMemo:
+        """Return the cache for a field's column in the current edition. Raises like `describe`."""
+        with self._open() as file:
+            return ColumnMemo(file.memo, self._find_column(file.table, field))
+
+    def share_edition(self, other: FileSource) -> None:
+        """Use what another source has parsed. Their settings must yield the same table."""
+        self._loader = other._get_loader()
 
     @contextmanager
     def scan_column(
@@ -343,7 +352,7 @@ class FileSource(Source):
                 return others | {fault.field: replace(first, message=message, is_cell=False)}
             self._check_edition(file, (), *self.list_sample_queries(fields, 1))
         # A sample shows what is wrong with a whole column, such as its absence or its type.
-        mismatches = super().sample(fields, **options)
+        mismatches = super().sample(fields, **{"timeout_s": SCAN_TIMEOUT_S} | options)
         for name, report in findings.reports.items():
             if report.mismatch:
                 mismatches[name] = report.mismatch
