@@ -10,6 +10,7 @@ Code that serves data never imports this package, as the import layers enforce.
 | notice rows that may be totals                    | `totals`        |
 | stop instead of guessing                          | `questions`     |
 | examine all values of a file's column             | `column_scans`  |
+| report the steps of a long draft                  | `progress`      |
 | infer types and notations                         | `field_types`   |
 | draft a dataset from a source's columns           | `datasets`      |
 | compare a source with a dataset before publishing | `source_checks` |

@@ -17,11 +17,13 @@ from contracts.catalogue import (
     QueryRefused,
     SourceField,
 )
-from node.gateway.drafting.column_scans import find_examples
+from node.gateway.drafting.column_scans import Example, find_examples
 from node.gateway.drafting.field_types import converts_without_loss, infer_type, is_code
 from node.gateway.drafting.interfaces import to_title
+from node.gateway.drafting.progress import Report, ignore_step
 from node.gateway.sources.base import (
     Column,
+    Notations,
     Source,
     SourceDataError,
 )
@@ -76,7 +78,11 @@ class _Candidate(NamedTuple):
 
 
 def infer_draft(
-    source: Source, dataset: str, columns: Mapping[str, str], removed: Collection[str] = ()
+    source: Source,
+    dataset: str,
+    columns: Mapping[str, str],
+    removed: Collection[str] = (),
+    report: Report = ignore_step,
 ) -> DatasetDraft:
     """Draft a dataset description from a source. This call blocks.
 
@@ -88,8 +94,9 @@ def infer_draft(
         SourceUnavailable: The source is down or timed out.
         SourceDataError: The source does not match its configuration.
     """
-    deadline_s = time.monotonic() + SAMPLING_BUDGET_S
     candidates, left_out = _name_columns(source.describe(), columns, removed)
+    examples = _find_file_examples(source, candidates, report)
+    deadline_s = time.monotonic() + SAMPLING_BUDGET_S  # A large file has taken longer by now.
     sampled_types = ("integer",) if isinstance(source, FileSource) else ("integer", None)
     undeclared = [each for each in candidates if not each.column.is_declared]
     cells = _read_cells(source, [c.key for c in undeclared if c.column.type in sampled_types])
@@ -99,7 +106,10 @@ def infer_draft(
         if len(types) == FIELDS_MAX:
             kind, reason = None, f"a dataset has at most {FIELDS_MAX} fields"
         elif isinstance(source, FileSource) and column.native == "VARCHAR":
-            kind, reason = column.type or _infer_file_type(source, candidate), ""
+            kind = column.type or _infer_file_type(
+                candidate, examples[candidate.key], source.notations
+            )
+            reason = ""
         elif column.type is None and candidate.key not in cells and time.monotonic() > deadline_s:
             kind, reason = None, f"sampling the earlier columns took {SAMPLING_BUDGET_S:.0f} s"
         else:
@@ -108,6 +118,7 @@ def infer_draft(
             left_out.append(f"{column.name or 'no name'} ({column.native}): {reason}")
         else:
             types[candidate.key] = kind
+    report("checking the types")
     for key, mismatch in source.sample([SourceField(*pair) for pair in types.items()]).items():
         if key in cells and types[key] != "text" and not mismatch.is_ambiguous:
             types[key] = "text"
@@ -150,14 +161,30 @@ def map_columns(described: Sequence[Column]) -> dict[str, str]:
     return {each.name: each.column.name for each in candidates if each.needs_mapping}
 
 
-def _infer_file_type(source: FileSource, candidate: _Candidate) -> FieldType:
+def _find_file_examples(
+    source: Source, candidates: Sequence[_Candidate], report: Report
+) -> dict[str, Sequence[Example]]:
+    """Scan a file's columns of strings without a type, up to the last that can become a field."""
+    if not isinstance(source, FileSource):
+        return {}
+    strings = [each for each in candidates if each.column.native == "VARCHAR"][:FIELDS_MAX]
+    words = {
+        each.key: source.notations.get_null_values(SourceField(each.name, "text"))
+        for each in strings
+        if each.column.type is None
+    }
+    return find_examples(source, words, report)
+
+
+def _infer_file_type(
+    candidate: _Candidate, examples: Sequence[Example], notations: Notations
+) -> FieldType:
     """Return the type to which every value of a file's column converts without loss."""
-    null_values = source.notations.get_null_values(SourceField(candidate.name, "text"))
-    examples = find_examples(source, candidate.key, sorted(null_values))
+    null_values = notations.get_null_values(SourceField(candidate.name, "text"))
     values = [each for each in examples if each.text not in null_values]
     kind = infer_type(f"{candidate.column.name} {candidate.name}", [each.text for each in values])
     strings = {each.text for each in values if not each.is_typed}
-    return kind if converts_without_loss(kind, strings, source.notations) else "text"
+    return kind if converts_without_loss(kind, strings, notations) else "text"
 
 
 def _read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:

@@ -7,7 +7,8 @@ total: where the file leaves that open, it stops and lists the settings that dec
 import json
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,15 +17,17 @@ from zipfile import BadZipFile, ZipFile
 from contracts.catalogue import FieldType
 from node.errors import ConfigInvalid
 from node.gateway.drafting import layouts, totals
-from node.gateway.drafting.column_scans import Example, find_examples, find_sum_line
+from node.gateway.drafting.column_scans import Example, find_examples, find_sum_lines
 from node.gateway.drafting.datasets import map_columns, name_fields
 from node.gateway.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
 from node.gateway.drafting.json_rows import find_row_paths
 from node.gateway.drafting.layouts import FileEnds, TableOutline
+from node.gateway.drafting.progress import Report, ignore_step
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
-from node.gateway.sources.base import SourceDataError, get_codec
+from node.gateway.sources.base import Column, SourceDataError, get_codec
 from node.gateway.sources.config import load_sources
 from node.gateway.sources.csv_files import has_content, open_text, parse_records
+from node.gateway.sources.editions import FileVersion, read_version
 from node.gateway.sources.encodings import find_encodings
 from node.gateway.sources.file_tables import SPREADSHEET_KINDS, InvalidFile
 from node.gateway.sources.files import FileSource
@@ -35,6 +38,9 @@ from node.gateway.sources.workbooks.sheet import Sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
 """Number of lines examined at the start and at the end of a file."""
+
+TAIL_SEARCH_LINES = 1_000
+"""Number of lines at the end of a CSV file in which its last records are searched first."""
 
 _DECIMAL_SIGNS = {"point": ".", "comma": ","}
 _NUMBER_TYPES = ("integer", "decimal")
@@ -53,21 +59,43 @@ class FileProposal(NamedTuple):
     skipped: list[str]
 
 
+@dataclass(slots=True)
+class ParsedFile:
+    """Holds what `suggest_settings` has parsed, so that a further call need not parse it again.
+
+    Attributes:
+        source, sheet: The latest ones. New sources reuse their content while they are held here.
+        sheets: All sheets of the workbook in that `version`, if they were needed.
+    """
+
+    source: FileSource | None = None
+    sheet: Sheet | None = None
+    sheets: Mapping[str, Sheet] | None = None
+    version: FileVersion | None = None
+
+
 class _Column(NamedTuple):
     """A column without a declared type. `type` and `values` disregard its placeholders."""
 
     field: str
+    name: str
     type: FieldType
     values: list[Example]
     placeholders: list[str]
 
 
-def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
+def suggest_settings(
+    given: Mapping[str, Any],
+    base: Path,
+    parsed: ParsedFile | None = None,
+    report: Report = ignore_step,
+) -> FileProposal:
     """Complete the settings of a file source. This call blocks.
 
     Args:
         given: At least `dataset` and `path`. Empty `column_names` state that the file has its own.
         base: The directory against which `path` is resolved.
+        parsed: The same object for all calls about one file.
 
     Raises:
         AmbiguousSetting: Call again with that setting.
@@ -75,14 +103,15 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
         SourceDataError, SourceUnavailable, OSError: The file cannot be read with these settings.
         ConfigInvalid: A given setting is invalid.
     """
-    path = base / given["path"]
+    path, parsed = base / given["path"], parsed or ParsedFile()
+    report(f"reading {path.name}")
     settings = {"kind": given.get("kind") or _suggest_kind(path), **given}
     outline = None
     try:
         if settings["kind"] == "csv":
             outline = layouts.suggest_layout(settings, _read_text(path, settings))
         elif settings["kind"] in SPREADSHEET_KINDS:
-            sheet = _read_workbook(path, settings)  # the source reuses it while it is held here
+            sheet = parsed.sheet = _read_workbook(path, settings, parsed)
             outline = layouts.suggest_layout(settings, _find_ends(iter_records(sheet)))
         elif settings["kind"] == "json" and "rows" not in settings:
             choices = find_row_paths(path)
@@ -93,24 +122,21 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
         raise SourceDataError(f"{path.name}: {error}") from None
     if outline is not None and settings.get("totals") != "keep":
         totals.check_labels_near_ends(outline, skips_totals="totals" in settings)
-    unmapped = create_source(settings, base)
+    unmapped = parsed.source = create_source(settings, base)
     fields = name_fields(unmapped.describe())
-    declared = settings.get("null_values", ())
-    columns = [
-        _scan_column(unmapped, field, column.name, _get_placeholders(declared, field))
-        for field, column in fields.items()
-        if column.type is None and column.native == "VARCHAR"
-    ]
+    columns = _scan_columns(unmapped, fields, settings.get("null_values", ()), report)
     settings["columns"] = map_columns(unmapped.describe())
-    mapped = create_source(settings, base)
     _suggest_notations(settings, columns)
     if outline is not None and settings.get("totals") != "keep":
         is_end_declared = given.get("footer_lines") == 0
         checked = replace(outline, last_rows=()) if is_end_declared else outline
-        _check_totals(mapped, checked, columns, settings.get("decimal_sign", "."))
+        report("looking for totals")
+        _check_totals(unmapped, checked, columns, settings.get("decimal_sign", "."))
     _check_placeholders(settings.get("null_values"), columns, list(fields))
     source = create_source(settings, base)
-    source.check_access()  # takes over the loaded table
+    if not _has_path_into_column(settings["columns"].values(), fields):
+        source.share_edition(unmapped)
+    source.check_access()
     skipped = [] if outline is None else list(map(layouts.describe_record, outline.skipped))
     return FileProposal(_without_empty(settings), source, skipped)
 
@@ -120,6 +146,12 @@ def create_source(settings: Mapping[str, Any], base: Path) -> FileSource:
     [(_, source)] = load_sources({settings["dataset"]: _without_empty(settings)}, base)
     assert isinstance(source, FileSource)
     return source
+
+
+def _has_path_into_column(mapped: Iterable[str], fields: Mapping[str, Column]) -> bool:
+    """Return whether `columns` could make the reader of JSON divide a further value."""
+    names = {column.name for column in fields.values()}
+    return any(each[:end] in names for each in mapped for end, c in enumerate(each) if c == ".")
 
 
 def _without_empty(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -163,20 +195,45 @@ def _read_text(path: Path, settings: dict[str, Any]) -> FileEnds:
     with open_text(path, codec) as file:
         head = list(islice(file, HEAD_LINES))
         delimiter = settings.setdefault("delimiter", layouts.suggest_delimiter(head))
-        last = deque(enumerate(chain(head, file), 1), TAIL_LINES)
+        last = deque(enumerate(chain(head, file), 1), TAIL_SEARCH_LINES)
     last_line = max((number for number, line in last if has_content(line, delimiter)), default=0)
     with open_text(path, codec) as file:
         header_lines = settings.get("header_lines", 0)  # a title may have an open quotation mark
         above = parse_records(list(islice(file, header_lines)), delimiter)
-        ends = _find_ends(chain(above, parse_records(file, delimiter, start=header_lines + 1)))
+        records = chain(above, parse_records(file, delimiter, start=header_lines + 1))
+        is_long = bool(last) and last[0][0] > header_lines + 1
+        ends = _find_ends(records, _find_tail(last, delimiter) if is_long else ())
     return replace(ends, last_line=max(ends.last_line, last_line))  # a record may span lines
 
 
-def _read_workbook(path: Path, settings: dict[str, Any]) -> Sheet:
+def _find_tail(last: Sequence[tuple[int, str]], delimiter: str) -> Sequence[Record]:
+    """Return the last records, or none if the numbered lines do not suffice to tell them.
+
+    The first line may be inside a quoted cell, so both readings must lead to the same records.
+    Without a quotation mark, such a cell would never be closed, which the source reports.
+    """
+    lines = [line for _, line in last]
+    starts = ("", '"') if any('"' in line for line in lines) else ("",)
+    with suppress(InvalidFile):
+        tail, *others = (
+            _find_ends(
+                parse_records([start + lines[0], *lines[1:]], delimiter, start=last[0][0])
+            ).tail
+            for start in starts
+        )
+        if len(tail) == TAIL_LINES and all(each == tail for each in others):
+            return tail
+    return ()
+
+
+def _read_workbook(path: Path, settings: dict[str, Any], parsed: ParsedFile) -> Sheet:
     """Complete the setting `sheet`, and return that sheet."""
     if "sheet" in settings:
         return read_sheet(path, settings["sheet"])
-    sheets = read_sheets(path)
+    version = read_version(path)
+    if parsed.sheets is None or parsed.version != version:
+        parsed.sheets, parsed.version = read_sheets(path), version
+    sheets = parsed.sheets
     if len(sheets) == 1:  # Without the setting, a later edition may rename it, but not add another.
         return next(iter(sheets.values()))
     sizes = {name: measure_sheet(sheet) for name, sheet in sheets.items()}
@@ -187,10 +244,11 @@ def _read_workbook(path: Path, settings: dict[str, Any]) -> Sheet:
     return sheets[settings["sheet"]]
 
 
-def _find_ends(records: Iterable[Record]) -> FileEnds:
+def _find_ends(records: Iterable[Record], tail: Sequence[Record] = ()) -> FileEnds:
+    """Return the first and last records. If `tail` is known, only the first are read."""
     filled = (record for record in records if record.label)
     head = list(islice(filled, HEAD_LINES))
-    tail = list(deque(chain(head, filled), TAIL_LINES))
+    tail = tail or list(deque(chain(head, filled), TAIL_LINES))
     return FileEnds(head, tail, tail[-1].number if tail else 0)
 
 
@@ -201,22 +259,38 @@ def _get_placeholders(declared: Any, field: str) -> Sequence[str]:
     return placeholders
 
 
-def _scan_column(source: FileSource, field: str, name: str, declared: Sequence[str]) -> _Column:
-    examples = find_examples(source, name, declared)
+def _scan_columns(
+    source: FileSource, fields: Mapping[str, Column], declared: Any, report: Report
+) -> list[_Column]:
+    """Scan the columns of strings without a type. `declared` is the setting `null_values`."""
+    untyped = {
+        each.name: field
+        for field, each in fields.items()
+        if each.type is None and each.native == "VARCHAR"
+    }
+    words = {name: _get_placeholders(declared, field) for name, field in untyped.items()}
+    examples = find_examples(source, words, report)
+    return [_to_column(field, name, examples[name], words[name]) for name, field in untyped.items()]
+
+
+def _to_column(
+    field: str, name: str, examples: Sequence[Example], declared: Sequence[str]
+) -> _Column:
     texts = {each.text for each in examples}
     placeholders = texts.intersection([*PLACEHOLDERS, *declared])
     values = [each for each in examples if each.text not in placeholders]
     kind = infer_type(f"{name} {field}", texts - placeholders)
-    return _Column(field, kind, values, sorted(placeholders))
+    return _Column(field, name, kind, values, sorted(placeholders))
 
 
 def _check_totals(
     source: FileSource, outline: TableOutline, columns: Sequence[_Column], decimal_sign: str
 ) -> None:
-    figures = [column.field for column in columns if column.type in _NUMBER_TYPES]
+    figures = {column.name: column.field for column in columns if column.type in _NUMBER_TYPES}
     totals.check_labels(column.values for column in columns)
-    for field in figures:
-        totals.check_sum(outline, field, find_sum_line(source, field, decimal_sign))
+    lines = find_sum_lines(source, list(figures), decimal_sign)
+    for name, field in figures.items():
+        totals.check_sum(outline, field, lines.get(name))
     for column in columns:
         totals.check_final_rows(outline, column.field, column.values)
 

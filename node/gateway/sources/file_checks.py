@@ -16,6 +16,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from itertools import zip_longest
 from typing import Any, NamedTuple
 
@@ -130,20 +131,7 @@ def examine_column(
         or _check_width(fetch, field, column, notations)
         or (_check_identifiers(fetch, table, index, field) if field.is_subject else None)
     )
-    may_be_blank = column.type == "VARCHAR" and not table.is_grid
-    cell = f"nullif({column.sql}, '')" if may_be_blank else column.sql
-    rows, filled = fetch(f"count(*), count({cell})")
-    report = ColumnReport(column, index, rows, filled, fault=fault)
-    is_valid = field.patterns or (field.type == "decimal" and column.type.startswith("DECIMAL"))
-    if not is_valid and can_cast(field, column):
-        invalid, mismatch = _find_invalid_cells(fetch, table, field, column, notations)
-        report = replace(report, invalid=invalid, mismatch=mismatch)
-    if table.is_grid and (field.patterns or field.type != "text"):
-        [first] = fetch(f"c{index} LIMIT 1") or [None]
-        if first and first.strip() and first.strip() not in column.null_values:
-            is_word = not re.search(r"\d", first) and _find_error(field, first, notations)
-            report = replace(report, starts_with_word=bool(is_word))
-    return report
+    return replace(_count_cells(fetch, table, index, field, column, notations), fault=fault)
 
 
 def find_edition_fault(
@@ -203,32 +191,49 @@ def measure_code_width(fetch: FetchRow, column: SnapshotColumn, field: SourceFie
     if field.type != "text" or field.patterns:
         return None
     cell = f"{column.sql}::VARCHAR"
-    filled, codes, shortest, width, marked = fetch(
-        f"count({cell}), count_if(regexp_full_match({cell}, '[0-9]+')), "
-        f"min(length({cell})) FILTER (regexp_full_match({cell}, '[0-9]+')), "
+    is_code = f"if({cell} < ':', regexp_full_match({cell}, '[0-9]+'), false)"  # ':' follows '9'
+    filled, codes = fetch(f"count({cell}), count_if({is_code})")
+    if not filled or 2 * codes <= filled:
+        return None
+    shortest, width, marked = fetch(
+        f"min(length({cell})) FILTER ({is_code}), "
         f"min(length({cell})) FILTER (regexp_full_match({cell}, '0[0-9]+')), "
         f"count_if(regexp_full_match({cell}, {quote_literal(describe_spoiled_codes(1))}))"
     )
-    if not filled or marked or 2 * codes <= filled:
+    if marked:
         return None
     return int(width) if width == shortest else 1
 
 
-def _find_invalid_cells(
+def _count_cells(
     fetch: FetchRow,
     table: FileTable,
+    index: int,
     field: SourceField,
     column: SnapshotColumn,
     notations: Notations,
-) -> tuple[int, FieldMismatch | None]:
-    cast = build_cast(  # An identifier is valid or not, however it is then spelled.
-        SourceField(field.name, field.type),
-        column,
-        null_values=column.null_values,
-        may_be_rounded=notations.may_be_rounded,
+) -> ColumnReport:
+    """Report on a column in one statement, and in a second one if it has invalid cells."""
+    may_be_blank = column.type == "VARCHAR" and not table.is_grid
+    cell = f"nullif({column.sql}, '')" if may_be_blank else column.sql
+    is_valid = field.patterns or (field.type == "decimal" and column.type.startswith("DECIMAL"))
+    is_invalid = has_zone = "false"
+    if not is_valid and can_cast(field, column):
+        cast = build_cast(  # An identifier is valid or not, however it is then spelled.
+            SourceField(field.name, field.type),
+            column,
+            null_values=column.null_values,
+            may_be_rounded=notations.may_be_rounded,
+        )
+        is_invalid = f"if({cast.value} IS NULL, NOT {cast.is_null}, false)"
+        if field.type == "timestamp" and column.type == "VARCHAR":
+            has_zone = f"if({cast.is_null}, NULL, {cast.has_zone})"
+    first_cell = f"c{index}" if table.is_grid and (field.patterns or field.type != "text") else "''"
+    rows, filled, invalid, has_mixed_zones, first = fetch(
+        f"count(*), count({cell}), count(*) FILTER ({is_invalid}), "
+        f"bool_or({has_zone}) AND NOT bool_and({has_zone}), first({first_cell})"
     )
-    is_invalid = f"if({cast.value} IS NULL, NOT {cast.is_null}, false)"
-    [invalid] = fetch(f"count(*) FILTER ({is_invalid})")
+    report = ColumnReport(column, index, rows, filled)
     if invalid:
         [(number, raw)] = fetch(
             f"min((number, {select_losslessly(field, column)})) FILTER ({is_invalid})"
@@ -236,13 +241,15 @@ def _find_invalid_cells(
         if error := _find_error(field, raw, notations):
             more = f", and {invalid - 1} more" if invalid > 1 else ""
             message = f"{error} ({table.describe_position(number)}{more})"
-            return invalid, FieldMismatch(message, isinstance(error, AmbiguousValue), is_cell=True)
-    if field.type == "timestamp" and column.type == "VARCHAR":
-        [zones] = fetch(f"list(DISTINCT if({cast.is_null}, NULL, {cast.has_zone}))")
-        if {True, False} <= set(zones or ()):
-            message = f"{field.name} has times with and without a time zone; use one format for all"
-            return 1, FieldMismatch(message)
-    return 0, None
+            mismatch = FieldMismatch(message, isinstance(error, AmbiguousValue), is_cell=True)
+            report = replace(report, invalid=invalid, mismatch=mismatch)
+    if has_mixed_zones and report.mismatch is None:
+        message = f"{field.name} has times with and without a time zone; use one format for all"
+        report = replace(report, invalid=1, mismatch=FieldMismatch(message))
+    if first and first.strip() and first.strip() not in column.null_values:
+        is_word = not re.search(r"\d", first) and _find_error(field, first, notations)
+        report = replace(report, starts_with_word=bool(is_word))
+    return report
 
 
 def _find_error(field: SourceField, raw: object, notations: Notations) -> Exception | None:
@@ -369,6 +376,7 @@ def _check_identifiers(
     return None
 
 
+@lru_cache(maxsize=4096)  # Each field's name is compared with those of all columns.
 def _fold_key(key: str) -> str:
     return re.sub(r"\s|(?<=[^\W_])[_-](?=[^\W_])", "", key.casefold())  # `_id` is another key.
 

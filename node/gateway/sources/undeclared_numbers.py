@@ -20,6 +20,7 @@ from common.identifiers import BLANKS, NumberFormat
 from contracts.catalogue import Dataset, Description, QueryRefused, SourceField
 from node.gateway.sources.base import SAMPLE_ROWS, Source, SourceDataError
 from node.gateway.sources.embedded_numbers import find_numbers
+from node.gateway.sources.files import FileSource
 from node.gateway.sources.http import HttpSource
 from node.gateway.sources.nested_values import is_nested
 from node.gateway.sources.number_columns import iter_texts
@@ -79,21 +80,29 @@ def classify_columns(
         return contents
     number_format = NumberFormat(patterns, source.notations.spelling)
 
-    def classify(field: SourceField, cells: Iterable[object]) -> None:
+    def classify(field: SourceField, cells: Iterable[object]) -> Content:
         filled = iter_texts(field._replace(patterns=patterns), source.notations, cells)
         texts = (text for text in filled if text.strip(_PADDING).lower() not in _NOBODY)
-        contents[field.name] = _classify(number_format, list(islice(texts, SAMPLE_ROWS)))
+        return _classify(number_format, list(islice(texts, SAMPLE_ROWS)))
+
+    def scan(field: SourceField) -> Sequence[Content]:
+        as_stored = SourceField(field.name, "text", "resident", patterns)
+        with source.scan_column(as_stored, limit=CELLS_MAX) as found:
+            return [classify(field, found.cells)]
 
     if isinstance(source, HttpSource):
         with suppress(SourceDataError, QueryRefused):
             rows = read_sample(source, fields, published)
             for index, field in enumerate(fields):
-                classify(field, (row[index] for row in rows))
+                contents[field.name] = classify(field, (row[index] for row in rows))
     else:
         for field in fields:
-            as_stored = SourceField(field.name, "text", "resident", patterns)
-            with suppress(SourceDataError), source.scan_column(as_stored, limit=CELLS_MAX) as scan:
-                classify(field, scan.cells)
+            with suppress(SourceDataError):
+                memo = source.get_memo(field.name) if isinstance(source, FileSource) else None
+                key = number_format, source.notations.get_null_values(field)
+                [contents[field.name]] = result = (memo and memo.get(key)) or scan(field)
+                if memo:
+                    memo.put(key, result)
     for field in fields:
         if contents[field.name] in ("list", "lookalike") and not field.is_subject:
             with suppress(SourceDataError, QueryRefused):

@@ -146,7 +146,8 @@ def assert_round_trip(
     for column in source.describe():
         own_type = column.type
         if own_type is None and isinstance(source, FileSource) and column.native == "VARCHAR":
-            own_type = infer_value_type({each.text for each in find_examples(source, column.name)})
+            examples = find_examples(source, {column.name: ()})[column.name]
+            own_type = infer_value_type({each.text for each in examples})
         if own_type == "text" and has_lookups:
             assert_every_spelling_is_found(source, column.name)
         for kind in TYPES if in_depth else (own_type or "text",):
