@@ -317,6 +317,8 @@ def _propose_file(
         error_console.print(f"{key} is drafted as text: {message}")
         fields[key]["type"] = "text"
     with nullcontext() if dry_run else plan.install(client):
+        if client is not None and not dry_run:
+            plan.check_node_can_read(client)
         _save_offer(plan.draft.offer, offer_path)
     if not dry_run:
         reload = "" if client else "; reload the node before you publish"
