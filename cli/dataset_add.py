@@ -9,10 +9,18 @@ from typing import TYPE_CHECKING, Any, BinaryIO, get_args
 
 import click
 
-from cli.client import Client, UnknownInput, connect, node_options, parse_dataset_name
+from cli.client import (
+    CHECK_TIMEOUT_S,
+    Client,
+    UnknownInput,
+    connect,
+    node_options,
+    parse_dataset_name,
+)
 from cli.file_options import file_options, get_field, parse_location
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
+from cli.steps import show_steps
 from cli.terms import summarize_rows
 from common.click_options import add_options
 from common.click_types import translation_option
@@ -230,6 +238,8 @@ def publish_offer(
     config = plan.config
     method, path = ("PUT", f"{_PATH}/{plan.name}") if is_change else ("POST", _PATH)
     write = partial(_send_offer, client, method, path)
+    if offer.get("service") is None:
+        client.timeout_s = CHECK_TIMEOUT_S  # the node examines a whole file or table
     dry_run = _check_offer(write, offer)
     full_name = f"{config.node.department}/{plan.name}"
     result = {"dataset": full_name, "config": config.file, "offer": offer}
@@ -458,7 +468,8 @@ def _send_offer(
 
 def _check_offer(write: Callable[..., Any], offer: dict[str, Any]) -> dict[str, Any]:
     """Return the result of a dry run. Raises CommandError if the ledger would refuse it."""
-    result = write(offer, dry_run=True)
+    with show_steps("the node is checking the source"):
+        result = write(offer, dry_run=True)
     if not result["allowed"]:
         remedy = result["remedy"] if result["code"] == "field-in-use" else ""
         raise _not_published([f"{result['code']}: {result['detail']}"], remedy)
@@ -491,6 +502,7 @@ def _publish(
         findings = _check_offer(write, offer)["warnings"]
         warnings = [each for each in findings if each not in answered]
         if warnings and prompter is None:
+            plan.check_node_can_read(client)  # That has a better remedy.
             raise _not_published(warnings)
         for warning in warnings:
             error_console.print(f"warning: {warning}", markup=False)
@@ -498,7 +510,8 @@ def _publish(
             raise click.Abort
         try:
             headers = {"Idempotency-Key": secrets.token_hex(8)}
-            result = write(offer | {"accepted_warnings": findings}, headers=headers)
+            with show_steps("publishing"):
+                result = write(offer | {"accepted_warnings": findings}, headers=headers)
             return [each for each in result["warnings"] if each not in findings]
         except CommandError as error:
             if error.code not in ("unknown-outcome", "no-response"):

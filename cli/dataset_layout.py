@@ -9,6 +9,7 @@ from cli.client import connect, node_options
 from cli.dataset_add import OLDER_NODE_REMEDY, fetch_offer, is_older_node, parse_own_dataset_name
 from cli.file_options import config_option
 from cli.output import CommandError, Output, console, output_options
+from cli.steps import show_steps
 from contracts.catalogue import SourceField
 
 
@@ -55,7 +56,8 @@ def dataset_record_layout(
             raise CommandError(
                 f"{config.file} has no file as the source of {name}", "Only files have a layout."
             )
-        settings = source.list_unrecorded_settings(fields)
+        with show_steps("reading the file"):
+            settings = source.list_unrecorded_settings(fields)
         if settings and is_older_node(client):
             raise CommandError("the node would not know these settings", OLDER_NODE_REMEDY)
         for key, value in settings.items():

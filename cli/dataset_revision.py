@@ -11,6 +11,7 @@ from cli.client import Client
 from cli.file_options import to_option
 from cli.file_source import TableSourcePlan, command_errors
 from cli.output import CommandError, error_console
+from cli.steps import show_steps
 from contracts.catalogue import SourceField
 from node.config import Config
 from node.gateway.drafting.datasets import infer_draft
@@ -25,6 +26,9 @@ class ConfiguredSourcePlan(TableSourcePlan):
     def install(self, client: Client | None) -> Iterator[None]:
         """Leave node.toml as it is."""
         yield
+
+    def check_node_can_read(self, client: Client) -> None:
+        """Leave that to the node's check of the dataset: the source is not new to it."""
 
 
 @contextmanager
@@ -56,8 +60,10 @@ def plan_revision(
         closing(load_sources({name: settings}, config.base, file=config.file)) as sources,
     ):
         [(_, source)] = sources
-        draft = infer_draft(source, name, settings.get("columns", {}), removed)
-        mismatches = source.sample([SourceField(f["name"], f["type"]) for f in published["fields"]])
+        with show_steps("reading the source") as report:
+            draft = infer_draft(source, name, settings.get("columns", {}), removed, report)
+            known = [SourceField(each["name"], each["type"]) for each in published["fields"]]
+            mismatches = source.sample(known)
         lost = {field for field, mismatch in mismatches.items() if mismatch.is_missing}
         if permanent := lost & {*published["subject_kinds"], published["change_field"]}:
             raise CommandError(

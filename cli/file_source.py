@@ -14,6 +14,7 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
+from cli.steps import show_steps
 from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.catalogue import FieldType, Query, SourceField
@@ -21,8 +22,9 @@ from node.config import Config, default_config_path
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
 from node.gateway.drafting.datasets import DatasetDraft, infer_draft
-from node.gateway.drafting.file_settings import suggest_settings
+from node.gateway.drafting.file_settings import ParsedFile, suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
+from node.gateway.drafting.progress import Report, ignore_step
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
 from node.gateway.sources.base import (
     SAMPLE_BYTES,
@@ -130,7 +132,7 @@ class SourcePlan:
         """Configure the source, and undo that if anything is raised, including an interrupt.
 
         Args:
-            client: If given, the node reloads its sources and must be able to read the file.
+            client: If given, the node reloads its sources.
         """
         with command_errors():
             is_added = config_editor.add_source(self.config.file, self.name, self.settings)
@@ -142,6 +144,9 @@ class SourcePlan:
             if is_added:
                 self._uninstall(client)
             raise
+
+    def check_node_can_read(self, client: Client) -> None:
+        """Raise CommandError if the node cannot read the installed source. A table's is slow."""
 
     def _reload(self, client: Client) -> None:
         if self.name not in client.post(RELOAD_PATH)["datasets"]:
@@ -196,15 +201,20 @@ class TableSourcePlan(SourcePlan):
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read every row, and return the first error of each field that has one."""
         rows = SAMPLE_ROWS if isinstance(self.source, FileSource) else 2**53  # A file has no limit.
-        with command_errors():
+        with command_errors(), show_steps("reading the rows"):
             mismatches = self.source.sample(fields, rows=rows, timeout_s=CHECK_TIMEOUT_S)
         return {name: mismatch.message for name, mismatch in mismatches.items()}
 
     def _reload(self, client: Client) -> None:
-        client.post(RELOAD_PATH)
+        if self.name not in client.post(RELOAD_PATH)["datasets"]:
+            self.check_node_can_read(client)
+
+    def check_node_can_read(self, client: Client) -> None:
+        """Have the node draft the dataset, which shows why it cannot read the source."""
         client.timeout_s = CHECK_TIMEOUT_S  # the node loads the whole file
         try:
-            client.get(f"/v1/sources/{self.name}")
+            with show_steps("the node is reading the source"):
+                client.get(f"/v1/sources/{self.name}")
         except CommandError as error:
             if error.code not in ("source-not-configured", "source-failed"):
                 raise
@@ -242,9 +252,10 @@ def plan_source(
         CommandError: The file cannot be read or a setting is ambiguous, and nobody can be asked.
     """
     given = {**given, "path": locate_file(file, config), **ask_if_empty(given, prompter)}
+    parsed = ParsedFile()
     while True:
         try:
-            plan = _suggest(config, given, show=show, types=types)
+            plan = _suggest(config, given, parsed, show=show, types=types)
         except AmbiguousSetting as error:
             question = f"The file fits several values of {error.setting}. Which is right?"
             given[error.setting] = prompter.choose(
@@ -290,23 +301,29 @@ def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapp
 
 
 def _suggest(
-    config: Config, given: dict[str, Any], *, show: bool, types: Sequence[str]
+    config: Config, given: dict[str, Any], parsed: ParsedFile, *, show: bool, types: Sequence[str]
 ) -> TableSourcePlan:
     with command_errors():
-        settings, source, skipped = suggest_settings(given, config.base)
-        plan = draft_plan(config, settings, source)
-        drafted = [SourceField(each["name"], each["type"]) for each in plan.draft.offer["fields"]]
-        settings |= source.list_unrecorded_settings(drafted)
+        with show_steps("reading the file") as report:
+            settings, source, skipped = suggest_settings(given, config.base, parsed, report)
+            plan = draft_plan(config, settings, source, report=report)
+            fields = [SourceField(f["name"], f["type"]) for f in plan.draft.offer["fields"]]
+            settings |= source.list_unrecorded_settings(fields)
         if show:
             print_preview(plan, skipped, types=types)
         return plan
 
 
 def draft_plan(
-    config: Config, settings: dict[str, Any], source: Source, *, password: bytes = b""
+    config: Config,
+    settings: dict[str, Any],
+    source: Source,
+    *,
+    password: bytes = b"",
+    report: Report = ignore_step,
 ) -> TableSourcePlan:
     """Draft the dataset of a source. Raises SourceDataError or SourceUnavailable."""
-    draft = infer_draft(source, settings["dataset"], settings.get("columns", {}))
+    draft = infer_draft(source, settings["dataset"], settings.get("columns", {}), report=report)
     if not draft.offer["fields"]:
         reasons = draft.left_out or ["it names no columns; publish it while it has a row"]
         raise SourceDataError("\n  ".join(["no column can be published:", *reasons]))

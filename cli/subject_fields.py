@@ -11,12 +11,12 @@ from cli.file_options import get_field
 from cli.file_source import PREVIEW_ROWS, TableSourcePlan, command_errors, load_node_config
 from cli.output import CommandError, error_console
 from cli.prompts import Prompter
+from cli.steps import show_steps
 from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SourceField, SubjectKind
 from node.gateway.drafting import subject_checks
 from node.gateway.sources.config import load_sources
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.number_columns import find_column_refusal
-from node.gateway.sources.sql import SqlSource
 from node.gateway.sources.undeclared_numbers import NUMBER_TYPES, classify_columns
 
 _KINDS = ("resident", "local", "none")
@@ -43,6 +43,8 @@ def list_malformed_cells(
     client: Client, config_path: Path | None, dataset: str, names: Sequence[str]
 ) -> list[dict[str, str]]:
     """Return the `field` and `value` of each distinct malformed cell. Raises CommandError."""
+    from node.gateway.sources.sql import SqlSource  # imports SQLAlchemy, which no file needs
+
     config = load_node_config(config_path, client)
     _, patterns = fetch_resident_number(client)
     dataset = dataset.removeprefix(f"{config.node.department}/")
@@ -194,7 +196,7 @@ class SubjectQuestions:
         return [name for name, content in contents.items() if content == "lookalike"]
 
     def _count_malformed(self, field: SourceField, accepted: int) -> int:
-        with command_errors():
+        with command_errors(), show_steps(f"checking the numbers in {field.name}"):
             column = self._plan.source.scan_identifiers(field)
         if refusal := find_column_refusal(field, column, accepted):
             raise CommandError(refusal, "See --subject-kind, --spelling and --null-values.")
