@@ -4,6 +4,7 @@ import math
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from contracts.catalogue import SourceField
@@ -35,7 +36,10 @@ SOURCE_THREADS = 8
 """Maximum number of sources checked in parallel."""
 
 SOURCE_TIMEOUT_S = 90.0
-"""Timeout per source. It allows for the initial scan of a large file."""
+"""Timeout per source."""
+
+FILE_BYTES_PER_S = 100_000
+"""A file adds the time to read it at this rate, which allows for a workbook on a busy machine."""
 
 
 def check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list[HealthCheck]:
@@ -59,8 +63,13 @@ def _iter_source_problems(
     pending = iter(list(sources))
     results: dict[str, list[HealthCheck]] = {}
 
+    file_bytes: list[int] = []
+
     def worker() -> None:
         for name, source in pending:
+            if isinstance(source, FileSource) and source.local_file is not None:
+                with suppress(OSError):  # The check reports it.
+                    file_bytes.append(source.local_file.path.stat().st_size)
             checks: list[HealthCheck] = []
             with catch_as_failed_check("sources", checks):
                 fields = published.get(name, ())
@@ -84,7 +93,11 @@ def _iter_source_problems(
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(max(0.0, deadline_s - time.monotonic()))
+        while thread.is_alive():
+            left_s = deadline_s + sum(file_bytes) / FILE_BYTES_PER_S - time.monotonic()
+            if left_s <= 0:
+                break
+            thread.join(left_s)
     for name in sources.datasets:
         if name in results:
             yield from results[name]
