@@ -6,7 +6,9 @@ import stat
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
+import click
 import psycopg
 import pymysql
 import pytest
@@ -18,6 +20,7 @@ from support.node_user import NODE_USER, CommandResult, invoke_in_child, public_
 from support.runbook_commands import page_line
 from support.unprivileged_node import run_unprivileged_node
 
+from cli.client import CHECK_TIMEOUT_S, Client
 from cli.main import main
 from node.config import load_config
 
@@ -263,3 +266,19 @@ def test_every_row_is_checked_and_an_index_suggested(node: Department) -> None:
     )
     assert "--type date_of_birth=text" in refuse(node, *arguments, *options)
     assert "CREATE INDEX" in add(node, *arguments, *options, "--null-values=unknown")
+
+
+def test_node_drafts_nothing_and_has_time_for_its_checks(
+    node: Department, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = Client.request
+
+    def echo(client: Client, method: str, path: str, **options: Any) -> Any:
+        click.echo(f"request {method} {path} {client.timeout_s}")
+        return request(client, method, path, **options)
+
+    monkeypatch.setattr(Client, "request", echo)
+    arguments = (create_sqlite(node.folder / "once.db"), "--table=permits", "--name=once", *TERMS)
+    first, again = add(node, *arguments), add(node, *arguments)
+    assert "request GET /v1/sources/" not in first + again
+    assert f"request PUT /v1/datasets/once {CHECK_TIMEOUT_S}" in again
