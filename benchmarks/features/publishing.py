@@ -5,7 +5,7 @@ import shutil
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import duckdb
@@ -14,6 +14,7 @@ from support.write_load import wait_for
 from benchmarks.features.consortium import PROVIDER, Consortium
 from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
+from cli.output import CommandError
 
 LOADING = "The node loads a new edition"
 TIMEOUT_S = 900
@@ -108,10 +109,12 @@ def _measure_loading_s(consortium: Consortium, file: Path) -> float:
 
     def load() -> None:
         copy.replace(file)
-        # A lookup starts the loading at once. The previous edition may serve it.
-        assert len(consortium.exchange(file.stem, query)["rows"]) == 1
+        with suppress(CommandError):  # It only starts the loading. Other rows count failures.
+            consortium.exchange(file.stem, query)
 
-    return _measure_node_s(consortium, load)
+    cpu_s = _measure_node_s(consortium, load)
+    assert len(consortium.exchange(file.stem, query)["rows"]) == 1
+    return cpu_s
 
 
 def _measure_node_s(consortium: Consortium, action: Callable[[], None]) -> float:
