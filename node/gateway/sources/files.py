@@ -352,7 +352,8 @@ class FileSource(Source):
                 return others | {fault.field: replace(first, message=message, is_cell=False)}
             self._check_edition(file, (), *self.list_sample_queries(fields, 1))
         # A sample shows what is wrong with a whole column, such as its absence or its type.
-        mismatches = super().sample(fields, **{"timeout_s": SCAN_TIMEOUT_S} | options)
+        options.setdefault("timeout_s", SCAN_TIMEOUT_S)
+        mismatches = super().sample(fields, **options)
         for name, report in findings.reports.items():
             if report.mismatch:
                 mismatches[name] = report.mismatch
