@@ -54,7 +54,7 @@ def measure_wide(consortium: Consortium) -> Iterator[FeatureCost]:
             writer.writerow(fields)
             for row in range(5_000):
                 cells = (_format_cell(row * n + row, n, is_german) for n in range(1, width))
-                writer.writerow([Register(0).format_number(row), *cells])
+                writer.writerow([Register(0, is_german).format_number(row), *cells])
         yield _measure_file(consortium, file, fields, f"{width} columns, 5,000 rows")
 
 
