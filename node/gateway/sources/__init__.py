@@ -24,6 +24,7 @@ before releasing it.
 | load a file's edition; decide if it is served     | `editions`, `file_checks`               |
 | titles, notes and totals around a table           | `layouts`                               |
 | keep a parsed file in memory                      | `memory_tables`                         |
+| the limits on files                               | `file_limits`, `parquet_footers`        |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | the plausible encodings of a CSV file             | `encodings`                             |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
