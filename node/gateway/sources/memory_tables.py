@@ -11,14 +11,10 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from node.gateway.sources.copy_runner import CopyRunner
-from node.gateway.sources.file_tables import FileHandle, FileTable, InvalidFile
+from node.gateway.sources.file_limits import ROW_BYTES_MAX, RowTooLarge, check_table_size
+from node.gateway.sources.file_tables import FileHandle, FileTable
+from node.gateway.sources.layouts import Record
 from node.system.files import create_memory_file
-
-TABLE_BYTES_MAX = 1024 * 1024 * 1024
-"""Maximum size of a table after compression."""
-
-ROW_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum size of a row, as JSON."""
 
 MEMORY_LIMIT = "1GiB"
 """DuckDB's memory limit while it compresses. It gets one thread, which keeps rows in order."""
@@ -42,14 +38,15 @@ class TextRow(msgspec.Struct):
     is_typed: Sequence[bool] = ()
 
 
-def encode_batches(rows: Iterable[TextRow]) -> Iterator[bytes]:
+def encode_batches(rows: Iterable[TextRow | Record]) -> Iterator[bytes]:
     """Encode rows as JSON Lines for `store_table`. Raises InvalidFile if one is too large."""
-    batch = bytearray()
+    batch, encode_into = bytearray(), msgspec.json.Encoder().encode_into
     for row in rows:
-        line = msgspec.json.encode(row) + b"\n"
-        if len(line) > ROW_BYTES_MAX:
-            raise InvalidFile(f"row {row.number} has more than {ROW_BYTES_MAX} bytes; shorten it")
-        batch += line
+        start = len(batch)
+        encode_into(row, batch, start)
+        batch += b"\n"
+        if len(batch) - start > ROW_BYTES_MAX:
+            raise RowTooLarge(f"row {row.number}")
         if len(batch) >= BATCH_BYTES:
             yield bytes(batch)
             batch.clear()
@@ -85,8 +82,7 @@ def store_table(
     ):
 
         def write(piece: bytes) -> None:
-            if file.tell() + len(piece) > TABLE_BYTES_MAX:
-                raise InvalidFile("it is too large to keep in memory; convert it to Parquet")
+            check_table_size(file.tell() + len(piece))
             file.write(piece)
 
         rows = (

@@ -8,8 +8,10 @@ import re
 import duckdb
 
 from contracts.catalogue import FieldType
+from node.gateway.sources import file_limits
 from node.gateway.sources.file_filters import INTEGER_TYPES
 from node.gateway.sources.file_tables import DIGITS_MAX, FileHandle, FileTable, quote_literal
+from node.gateway.sources.parquet_footers import check_footer
 
 MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 128 * 1024 * 1024, 100
 """The memory that reading any file may take, and what each byte of the file adds to that."""
@@ -44,9 +46,15 @@ def compute_memory_limit(handle: FileHandle) -> int:
 
 def open_parquet(connection: duckdb.DuckDBPyConnection, handle: FileHandle) -> FileTable:
     """Open a Parquet file with its original column names, which DuckDB would deduplicate."""
+    check_footer(handle)
+    [(rows_count,)] = connection.execute(
+        "SELECT num_rows FROM parquet_file_metadata(?)", [handle.path]
+    ).fetchall()
+    file_limits.check_count(rows_count, file_limits.PARQUET_ROWS_MAX, "rows", "divide it")
     schema = connection.execute(
         "SELECT name, num_children, precision, type FROM parquet_schema(?)", [handle.path]
     ).fetchall()
+    file_limits.check_names([name for name, children, _, _ in schema[1:] if not children])
     names: list[str] = []
     unsupported = {}
     index = 1
