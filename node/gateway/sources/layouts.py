@@ -12,11 +12,12 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from itertools import accumulate
+from itertools import accumulate, islice, repeat, takewhile
 from typing import Literal
 
 from msgspec import Struct
 
+from node.gateway.sources.file_limits import MemoryAllowance
 from node.gateway.sources.file_tables import InvalidFile
 
 CHECKED_ROWS = 3
@@ -24,6 +25,9 @@ CHECKED_ROWS = 3
 
 TOTALS_MAX = 10_000
 """Number of skipped totals that are kept, to be checked for identifiers."""
+
+LABEL_CHARACTERS_MAX = 65_536
+"""Longer text is no label. Extending it would take much memory, and matching it much time."""
 
 _TOTAL_WORDS = (
     "(grand |sub[- ]?|sous-)?total(s|e|es|t| g[eé]n[eé]ral| geral)?|totaux|totaal"
@@ -69,7 +73,9 @@ class Record(Struct, frozen=True):
     @property
     def labels(self) -> list[str]:
         """`label`, and its extensions by each further cell, as in `2024` and `2024, Average`."""
-        return list(accumulate(filter(None, map(str.strip, self.cells)), "{}, {}".format))
+        labels = accumulate(filter(None, map(str.strip, self.cells)), "{}, {}".format)
+        first = list(islice(labels, 1))
+        return [*first, *takewhile(lambda each: len(each) <= LABEL_CHARACTERS_MAX, labels)]
 
     @property
     def is_note(self) -> bool:
@@ -80,13 +86,14 @@ class Record(Struct, frozen=True):
     def is_total(self) -> bool:
         """Whether it has figures, and a label such as `Total`, `Total cases` or `North total`."""
         words = next((cell for cell in self.cells if any(map(str.isalpha, cell))), "")
+        words = words if len(words) <= LABEL_CHARACTERS_MAX else ""
         has_figures = any(re.search("[0-9]", cell) for cell in self.cells)
         return has_figures and (self.has_total_cell or bool(_QUALIFIED_TOTAL.search(words)))
 
     @property
     def has_total_cell(self) -> bool:
         """Whether one of its cells matches `TOTAL_PATTERN`."""
-        return any(map(_TOTAL.fullmatch, self.cells))
+        return any(map(_TOTAL.fullmatch, map(str.strip, self.cells, repeat(" \u3000"))))
 
     def may_be_row(self, width: int) -> bool:
         """Return whether it could be data of a table with this number of columns."""
@@ -143,6 +150,7 @@ class Layout:
         first: list[Record] = []
         last: deque[Record] = deque(maxlen=CHECKED_ROWS)
         width, header = len(names), list(names)
+        allowance = MemoryAllowance("the totals")
         for row in table:
             if row.cells == header and width > 1:
                 raise InvalidFile(
@@ -150,6 +158,7 @@ class Layout:
                 )
             is_skipped = self.totals == "skip" and row.has_total_cell
             if is_skipped and len(totals) < TOTALS_MAX:
+                allowance.spend(sum(map(len, row.cells)), items=len(row.cells))
                 totals.append((row.number, dict(zip(names, row.cells, strict=False))))
             if any(row.cells) and not is_skipped:
                 if len(first) < CHECKED_ROWS:
