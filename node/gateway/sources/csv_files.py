@@ -5,15 +5,25 @@ import re
 from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TextIO
 
 from node.gateway.sources.encodings import UNICODE_START, find_encodings
+from node.gateway.sources.file_limits import (
+    COLUMNS_MAX,
+    ROW_BYTES_MAX,
+    MemoryAllowance,
+    RowTooLarge,
+    TooManyColumns,
+    check_names,
+    check_text_file,
+)
 from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile, create_database
 from node.gateway.sources.layouts import Layout, Record
-from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
+from node.gateway.sources.memory_tables import encode_batches, store_table
 
 DELIMITERS = (",", ";", "\t", "|")
 """The common delimiters, which drafts and errors suggest."""
@@ -22,6 +32,8 @@ _ENCODING_REMEDY = "set encoding to the one that `concordat dataset propose` sug
 
 _SUBSTITUTE = "\ud800"
 """Stands for a delimiter of several characters. Decoded text never has a lone surrogate."""
+
+_BELOW = "the lines below the table"
 
 _LINE_BREAK, _DIGITS = re.compile("[\r\n]+"), re.compile("[0-9]+")
 
@@ -41,14 +53,16 @@ def load_csv(path: Path, *, encoding: str, delimiter: str, layout: Layout) -> Fi
     totals: list[tuple[int, Mapping[str, str]]] = []
     try:
         with open_text(path, encoding) as file:
-            above = list(parse_records(list(islice(file, layout.header_lines)), delimiter))
+            titles = parse_records(islice(file, layout.header_lines), delimiter)
+            above = list(_keep(titles, "the lines above the table"))
             names, name_lines = layout.column_names, 0
             if names is None:
                 names, name_lines = _read_names(file, delimiter)
+            check_names(names)
             body = _Body(file, delimiter, layout.header_lines + name_lines + 1)
             table = _check_widths(body.read_table(layout.footer_lines), names, delimiter)
             rows = layout.select_rows(above, table, body.read_footer(), names, totals)
-            batches = encode_batches(TextRow(row.number, row.cells) for row in rows)
+            batches = encode_batches(rows)
             stored = store_table(names, range(len(names)), batches, has_typed_cells=False)
     except UnicodeError:
         raise InvalidFile(
@@ -83,16 +97,26 @@ def _without_blank_columns(table: FileTable) -> FileTable:
     )
 
 
-def open_text(path: Path, encoding: str) -> TextIO:
-    """Open a text file without its byte order mark, and with its line endings unchanged."""
-    file = path.open(encoding=encoding, newline="")
-    try:
+def _keep(records: Iterable[Record], description: str) -> Iterator[Record]:
+    allowance = MemoryAllowance(description)
+    for record in records:
+        cells = record.cells if record.label else ()
+        allowance.spend(sum(map(len, cells)), items=len(cells) + 1)
+        yield Record(record.number, cells)
+
+
+@contextmanager
+def open_text(path: Path, encoding: str) -> Iterator[Iterator[str]]:
+    """Provide a file's lines with their endings, and without a byte order mark.
+
+    Raises:
+        LimitExceeded: The file is too large. A long line is cut where `parse_records` refuses it.
+    """
+    check_text_file(path)
+    with path.open(encoding=encoding, newline="") as file:
         if file.read(1) != "\ufeff":
             file.seek(0)
-    except BaseException:
-        file.close()
-        raise
-    return file
+        yield iter(partial(file.readline, ROW_BYTES_MAX + 1), "")
 
 
 def parse_records(
@@ -103,16 +127,37 @@ def parse_records(
     Args:
         start: The number of the first line.
 
+    Yields:
+        Records of at most `COLUMNS_MAX` cells. Unless `strict`, one that has content beyond that
+        gets one more cell.
+
     Raises:
-        InvalidFile: A cell is too long or, if `strict`, wrongly quoted.
+        InvalidFile: A record is too long or, if `strict`, too wide or wrongly quoted.
     """
+    number, characters = start, 0
+
+    def measure(lines: Iterable[str]) -> Iterator[str]:
+        nonlocal characters
+        for line in lines:
+            characters += len(line)
+            if characters > ROW_BYTES_MAX:
+                if characters > len(line):
+                    raise RowTooLarge(f"the row in line {number}", "close its quotation marks")
+                raise RowTooLarge("a line")
+            yield line
+
+    lines = measure(lines)
     is_long = len(delimiter) > 1
     if is_long:
         lines = (line.replace(delimiter, _SUBSTITUTE) for line in lines)
     reader = csv.reader(lines, delimiter=_SUBSTITUTE if is_long else delimiter, strict=strict)
-    number = start
     try:
         for cells in reader:
+            characters = 0
+            if len(cells) > COLUMNS_MAX:  # Spreadsheets export thousands of empty cells.
+                cells[COLUMNS_MAX:] = islice(filter(None, islice(cells, COLUMNS_MAX, None)), 1)
+                if strict and len(cells) > COLUMNS_MAX:
+                    raise TooManyColumns(f"line {number}")
             if is_long:
                 cells[:] = [cell.replace(_SUBSTITUTE, delimiter) for cell in cells]
             if strict and start + reader.line_num > number + 1 and _has_rows(cells, delimiter):
@@ -158,7 +203,7 @@ def _has_rows(cells: Sequence[str], delimiter: str) -> bool:
 class _Body:
     """The lines below the column names. The footer is known once the table has been read."""
 
-    def __init__(self, file: TextIO, delimiter: str, start: int) -> None:
+    def __init__(self, file: Iterator[str], delimiter: str, start: int) -> None:
         self._file = file
         self._delimiter = delimiter
         self._buffered: deque[str] = deque()
@@ -169,13 +214,18 @@ class _Body:
         return parse_records(lines, self._delimiter, start=self._buffer_start, strict=True)
 
     def read_footer(self) -> Iterator[Record]:
-        yield from parse_records(self._buffered, self._delimiter, start=self._buffer_start)
+        records = parse_records(self._buffered, self._delimiter, start=self._buffer_start)
+        yield from _keep(records, _BELOW)
 
     def _read_until_footer(self, footer_lines: int) -> Iterator[str]:
+        allowance = MemoryAllowance(_BELOW)
         for line in self._file:
             self._buffered.append(line)
-            while len(self._buffered) > footer_lines and has_content(line, self._delimiter):
+            allowance.spend(len(line))
+            is_filled = has_content(line, self._delimiter)
+            while is_filled and len(self._buffered) > footer_lines:
                 self._buffer_start += 1
+                allowance.refund(len(self._buffered[0]))
                 yield self._buffered.popleft()
 
 
@@ -241,12 +291,12 @@ def check_encoding(path: Path, encoding: str) -> None:
     raise InvalidFile(f"it does not seem to be {encoding}; {remedy}", InvalidFile.ENCODING)
 
 
-def _read_names(file: TextIO, delimiter: str) -> tuple[tuple[str, ...], int]:
+def _read_names(file: Iterator[str], delimiter: str) -> tuple[tuple[str, ...], int]:
     """Return the column names and the number of their lines, and leave the file after them."""
     lines: list[str] = []
 
     def read_line() -> str:
-        lines.append(file.readline())
+        lines.append(next(file, ""))
         return lines[-1]
 
     header = next(parse_records(iter(read_line, ""), delimiter), None)

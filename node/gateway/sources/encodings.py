@@ -8,6 +8,8 @@ from pathlib import Path
 
 import chardet
 
+from node.gateway.sources.file_limits import MIB, ROW_BYTES_MAX, RowTooLarge, check_text_file
+
 COMMON_ENCODINGS = ("utf-8", "gb18030", "cp950", "cp932", "euc_jp", "cp949", "koi8-r", "cp866")
 """Candidates besides chardet's best guesses, which can miss the right one. So are `CODE_PAGES`."""
 CODE_PAGES = tuple(f"cp{each}" for each in (1252, 1250, 1257, 1254, 1251, 1253, 1255, 1256, 874))
@@ -15,15 +17,24 @@ CODE_PAGES = tuple(f"cp{each}" for each in (1252, 1250, 1257, 1254, 1251, 1253, 
 WORDS_MIN, CONFIDENCE_MIN, LEAD_MIN = 12, 0.05, 3
 """What a guess needs to rule out another. In tables, wrong guesses lead by a factor of up to 2."""
 
+SAMPLE_BYTES_MAX = MIB
+"""Far more than the sample of an ordinary file. Each candidate decodes it."""
+
 UNICODE_START = re.compile(rb"\xef\xbb\xbf|\xff\xfe|\xfe\xff|[^\r\n]*(\0[\r\n]|[\r\n]\0)")
 """A byte order mark, or the NUL in the first line break of UTF-16 or UTF-32."""
 
+_WORD = re.compile(rb"(?:[\x80-\xff][0-9@-~]?|[A-Za-z])++")
+
 
 def find_encodings(path: Path, declared: str = "utf-8") -> dict[str, str]:
-    """Return the plausible encodings of a file, best first, each with an excerpt. Raises OSError.
+    """Return the plausible encodings of a file, best first, each with an excerpt.
 
     Of encodings that yield the same text, one is listed: `declared`, if it is among them.
+
+    Raises:
+        LimitExceeded, OSError: The file cannot be read.
     """
+    check_text_file(path)
     sample = _read_sample(path)
     guesses = chardet.detect_all(sample, ignore_threshold=True, compat_names=False)
     scores = {name: each["confidence"] for each in guesses if (name := each["encoding"])}
@@ -60,13 +71,21 @@ def find_encodings(path: Path, declared: str = "utf-8") -> dict[str, str]:
 def _read_sample(path: Path) -> bytes:
     """Return the start of a Unicode file, or else words that have all its non-ASCII byte values."""
     words: dict[bytes, None] = {}
-    known = bytes(range(128))
+    known, size_bytes = bytes(range(128)), 0
     with path.open(encoding="latin-1", newline="") as file:  # keeps the bytes, knows CR lines
         if UNICODE_START.match(start := file.read(4096).encode("latin-1")):
             return start
         file.seek(0)
-        while block := (file.read(16384) + file.readline()).encode("latin-1"):
+        while size_bytes < SAMPLE_BYTES_MAX and (text := file.read(16384)):
+            if len(rest := file.readline(ROW_BYTES_MAX + 1)) > ROW_BYTES_MAX:
+                raise RowTooLarge("a line")
+            block = (text + rest).encode("latin-1")
             if new := block.translate(None, known):
-                known += bytes(set(new))
-                words |= dict.fromkeys(re.findall(rb"(?:[\x80-\xff][0-9@-~]?|[A-Za-z])+", block))
-    return b"".join(word + b"\n" for word in words if not word.isascii()) or b"ASCII\n"
+                known += bytes(each for each in range(128, 256) if each in new)
+                for match in _WORD.finditer(block):
+                    if size_bytes >= SAMPLE_BYTES_MAX:
+                        break
+                    if (word := match[0]) not in words and not word.isascii():
+                        words[word] = None
+                        size_bytes += len(word) + 1
+    return b"".join(word + b"\n" for word in words)[:SAMPLE_BYTES_MAX] or b"ASCII\n"
