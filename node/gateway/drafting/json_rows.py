@@ -1,22 +1,13 @@
 """Finds the arrays of a JSON file that may be its rows."""
 
 import json
-from collections.abc import Iterator
-from itertools import islice
+from collections import Counter
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec import Raw
-
 from node.gateway.sources.file_tables import InvalidFile
-from node.gateway.sources.json_documents import (
-    get_items,
-    get_members,
-    is_array,
-    is_object,
-    may_be_wrapper,
-    read_documents,
-)
+from node.gateway.sources.json_documents import JsonCursor, open_json
 
 CHOICES_MAX = 20
 DEPTH_MAX = 10
@@ -31,6 +22,15 @@ class _Candidate(NamedTuple):
     has_objects: bool
 
 
+@dataclass
+class _Outline:
+    """The outermost arrays within a value, and what an object has as its own members."""
+
+    found: list[_Candidate] = field(default_factory=list)
+    is_wrapper: bool = False
+    kind: object = None
+
+
 def find_row_paths(path: Path) -> dict[str, str]:
     """Return the possible values of the setting `rows`, each with an illustration.
 
@@ -40,19 +40,20 @@ def find_row_paths(path: Path) -> dict[str, str]:
     Raises:
         InvalidFile: The file is malformed, or it is an object without an array of rows.
     """
-    documents = read_documents(path)
-    if len(documents) != 1:
-        return {}
-    [document] = documents
-    found = list(islice(_find_arrays(document, "$", DEPTH_MAX), CHOICES_MAX))
+    with open_json(path) as cursor:
+        if not cursor.peek() or _is_long_array(cursor):
+            return {}
+        outline = _read_outline(cursor, "$", DEPTH_MAX)
+        if cursor.peek():
+            return {}
+    found = outline.found
     choices = {each.path: f"{each.length} rows" for each in found if each.path != "$"}
-    if not may_be_wrapper(documents):
+    if not outline.is_wrapper:
         return choices
-    kind = get_members(document).get("type")
-    if kind == Raw(b'"FeatureCollection"'):  # RFC 7946 §3.3
+    if outline.kind == "FeatureCollection":  # RFC 7946 §3.3
         return {"$.features": "the features"}
     one_row = {"$": "the whole object is one row"}
-    if kind == Raw(b'"Feature"'):
+    if outline.kind == "Feature":
         return one_row
     if path.suffix.lower() in _JSON_LINES_SUFFIXES:
         return choices | one_row
@@ -65,19 +66,49 @@ def find_row_paths(path: Path) -> dict[str, str]:
     return choices if has_rows or len(choices) > 1 else choices | one_row
 
 
-def _find_arrays(value: Raw, path: str, depth: int) -> Iterator[_Candidate]:
-    """Yield the outermost arrays of objects, and those of arrays.
+def _is_long_array(cursor: JsonCursor) -> bool:
+    """Return whether the next value is an array of more than two items, without reading on."""
+    with cursor.looking_ahead():
+        for index in cursor.iter_items() if cursor.peek() == "[" else ():
+            if index == 2:
+                return True
+            cursor.skip()
+    return False
+
+
+def _read_outline(cursor: JsonCursor, path: str, depth: int) -> _Outline:
+    """Read the next value, and find the outermost arrays of objects, and those of arrays.
 
     The latter count because the objects beside them often only describe their columns.
     """
-    items = get_items(value)
-    has_objects, has_arrays = any(map(is_object, items)), any(map(is_array, items))
-    if has_objects != has_arrays:
-        yield _Candidate(path, len(items), has_objects)
-    elif depth:
-        for name, member in get_members(value).items():
+    outline = _Outline()
+    if cursor.peek() == "[" and depth >= 0:
+        outline.found = _read_array(cursor, path, depth)
+    elif cursor.peek() == "{" and depth > 0:
+        for name in cursor.iter_members():
+            outline.is_wrapper |= cursor.peek() in ("[", "{")
+            if name == "type" and cursor.peek() == '"':
+                outline.kind = cursor.read()
+                continue
             is_plain = name.isascii() and name.isidentifier()
             step = f".{name}" if is_plain else f"[{json.dumps(name, ensure_ascii=False)}]"
-            yield from _find_arrays(member, path + step, depth - 1)
-        if len(items) == 2 and is_object(items[0]):  # [metadata, rows]
-            yield from _find_arrays(items[1], f"{path}[1]", depth - 1)
+            outline.found += _read_outline(cursor, path + step, depth - 1).found
+            del outline.found[CHOICES_MAX:]
+    else:
+        cursor.skip()
+    return outline
+
+
+def _read_array(cursor: JsonCursor, path: str, depth: int) -> list[_Candidate]:
+    starts: Counter[str] = Counter()
+    inner: list[_Candidate] = []
+    for index in cursor.iter_items():
+        start = cursor.peek()
+        if index == 1 and starts["{"] and start == "[":  # [metadata, rows]
+            inner = _read_outline(cursor, f"{path}[1]", depth - 1).found
+        else:
+            cursor.skip()
+        starts[start] += 1
+    if bool(starts["{"]) != bool(starts["["]):
+        return [_Candidate(path, starts.total(), has_objects=bool(starts["{"]))]
+    return inner if starts.total() == 2 else []
