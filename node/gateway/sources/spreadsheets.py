@@ -12,17 +12,21 @@ from hashlib import sha256
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from node.gateway.sources.file_limits import ROW_BYTES_MAX, RowTooLarge, check_names
 from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile
 from node.gateway.sources.layouts import Layout, Record
-from node.gateway.sources.memory_tables import ROW_BYTES_MAX, TextRow, encode_batches, store_table
-from node.gateway.sources.workbooks.archives import Archive
+from node.gateway.sources.memory_tables import TextRow, encode_batches, store_table
+from node.gateway.sources.workbooks.archives import Archive, read_workbook_file
 from node.gateway.sources.workbooks.grid import Grid
 from node.gateway.sources.workbooks.ods import read_ods
-from node.gateway.sources.workbooks.sheet import Cell, MemoryBudget, Sheet, name_cell
+from node.gateway.sources.workbooks.sheet import (
+    Cell,
+    MemoryBudget,
+    Sheet,
+    check_sheet_count,
+    name_cell,
+)
 from node.gateway.sources.workbooks.xlsx import XlsxWorkbook
-
-TABLE_COLUMNS_MAX = 1_024
-"""Maximum width of a table. DuckDB needs about 100 kB to store each column."""
 
 _SHEETS: WeakValueDictionary[tuple[bytes, str | None], Sheet] = WeakValueDictionary()
 """The sheets that a caller still holds, by the file's hash and their name."""
@@ -40,13 +44,12 @@ def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
     names, rows = _find_table(sheet, layout, totals)
     has_header = layout.column_names is None
     grid = Grid(sheet, layout.header_lines if has_header else None, rows)
+    columns = grid.columns if has_header else range(len(names))
+    check_names([names[each] for each in columns])
     try:
         grid.check()
     except InvalidFile as error:
         raise InvalidFile(str(error), InvalidFile.GRID) from None
-    columns = grid.columns if has_header else range(len(names))
-    if len(columns) > TABLE_COLUMNS_MAX:
-        raise InvalidFile(f"the table has more than {TABLE_COLUMNS_MAX} columns; delete some")
     batches = encode_batches(_to_row(row, sheet.rows[row]) for row in rows)
     table = store_table([names[each] for each in columns], columns, batches, has_typed_cells=True)
     traits = FileTraits(
@@ -95,7 +98,7 @@ def _find_table(
 
 
 def _to_records(sheet: Sheet, rows: Iterable[int]) -> Iterator[Record]:
-    return (Record(row + 1, [_to_text(cell) for cell in sheet.rows[row]]) for row in rows)
+    return (Record(row + 1, _to_texts(sheet.rows[row])) for row in rows)
 
 
 def iter_records(sheet: Sheet) -> Iterator[Record]:
@@ -115,7 +118,7 @@ def read_sheet(path: Path, name: str | None) -> Sheet:
 
     While the caller holds the result, `load_sheet` does not parse the same file again.
     """
-    content = path.read_bytes()
+    content = read_workbook_file(path)
     sheet = _SHEETS.get((sha256(content).digest(), name))
     if sheet is None:
         sheets = _read(content, lambda index, each: index == 0 if name is None else each == name)
@@ -126,7 +129,7 @@ def read_sheet(path: Path, name: str | None) -> Sheet:
 
 def read_sheets(path: Path) -> dict[str, Sheet]:
     """Read all sheets by name, like `read_sheet`. They share the limits of one workbook."""
-    sheets = _read(path.read_bytes(), lambda _index, _name: True)
+    sheets = _read(read_workbook_file(path), lambda _index, _name: True)
     return {name: sheet for name, sheet in sheets.items() if sheet is not None}
 
 
@@ -167,6 +170,7 @@ def _parse_workbook(
         from node.gateway.sources.workbooks.xls import XlsWorkbook  # few nodes need to load xlrd
 
         workbook = XlsWorkbook(content, budget)
+    check_sheet_count(len(workbook.names))
     return {
         name: workbook.read(name) if is_wanted(index, name) else None
         for index, name in enumerate(workbook.names)
@@ -187,19 +191,22 @@ def _choose_sheet(names: Sequence[str], sheet: str | None) -> str:
 
 
 def _to_row(index: int, cells: Sequence[Cell]) -> TextRow:
-    texts = [_to_text(cell) or None for cell in cells]
-    if sum(map(len, filter(None, texts))) > ROW_BYTES_MAX:  # before JSON's escapes multiply it
-        raise InvalidFile(f"row {index + 1} has more than {ROW_BYTES_MAX} bytes; shorten it")
-    return TextRow(index + 1, texts, [isinstance(cell, float) for cell in cells])
+    texts = _to_texts(cells)
+    if sum(map(len, texts)) > ROW_BYTES_MAX:  # before JSON's escapes multiply it
+        raise RowTooLarge(f"row {index + 1}")
+    is_typed = [type(cell) is float for cell in cells]
+    return TextRow(index + 1, [text or None for text in texts], is_typed)
+
+
+def _to_texts(cells: Sequence[Cell]) -> list[str]:
+    return [cell if type(cell) is str else _to_text(cell) for cell in cells]
 
 
 def _to_text(cell: Cell) -> str:
-    if isinstance(cell, str):
-        return cell
-    if isinstance(cell, bool):
-        return str(cell).lower()
     if isinstance(cell, float):
         return f"{cell:.15G}"  # further digits are noise of binary arithmetic, and never shown
+    if isinstance(cell, bool):
+        return str(cell).lower()
     if isinstance(cell, date):
         return cell.isoformat()
     if isinstance(cell, timedelta):

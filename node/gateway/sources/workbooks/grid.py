@@ -12,6 +12,7 @@ Errors name a cell, but never its content.
 import re
 from bisect import bisect_left
 from collections.abc import Sequence
+from functools import cached_property
 from itertools import pairwise, product
 
 from node.gateway.sources.file_tables import ColumnFault, InvalidFile
@@ -61,12 +62,16 @@ class Grid:
             name = name_cell(min(self._all_rows, default=0), column)
             return [ColumnFault(f"the column of cell {name} is hidden; show it or delete it")]
         faults: dict[str | None, ColumnFault] = {}
-        for row in self._rows:
+        for row in self._faulty_rows:
             cell = self._sheet.rows[row][column]
             if isinstance(cell, Unreadable) and cell.placeholder not in faults:
                 message = f"cell {name_cell(row, column)} {cell.problem}"
                 faults[cell.placeholder] = ColumnFault(message, cell.placeholder, str(cell))
         return list(faults.values())
+
+    @cached_property
+    def _faulty_rows(self) -> list[int]:
+        return [row for row in self._rows if Unreadable in map(type, self._sheet.rows[row])]
 
     def _is_filled(self, row: int, column: int) -> bool:
         is_inside = row < len(self._sheet.rows) and column < self._sheet.width
@@ -77,7 +82,8 @@ class Grid:
         unmerged = len(self._all_rows) * len(self.columns)
         for area in self._sheet.merged:
             top, left = area.rows.start, area.columns.start
-            rows, columns = _within(self._all_rows, area.rows), _within(self.columns, area.columns)
+            columns = _within(self.columns, area.columns)
+            rows = _within(self._all_rows, area.rows) if columns else ()
             covered = len(rows) * len(columns)
             unmerged -= covered
             if unmerged < 0:  # otherwise each of many areas could cost a pass over the table
@@ -151,6 +157,10 @@ class Grid:
         figures: set[int] = set()
         words: set[int] = set()
         follows_gap = False
+        names = sheet.rows[header]
+        pairs = pairwise(self._all_rows)
+        if all(row == previous + 1 and sheet.rows[row] != names for previous, row in pairs):
+            return
         for previous, row in pairwise(self._all_rows):
             cells = sheet.rows[row]
             follows_gap |= row > previous + 1
@@ -160,7 +170,7 @@ class Grid:
             typed = {column for column in filled if not isinstance(cells[column], str)}
             new_words = {each for each in filled - typed - words if _WORD.search(str(cells[each]))}
             has_new_names = follows_gap and not typed and new_words & figures
-            if has_new_names or cells == sheet.rows[header]:
+            if has_new_names or cells == names:
                 raise InvalidFile(
                     f"cell {name_cell(row, min(filled))} seems to start a second table; move that "
                     "to another sheet, or delete the empty rows and repeated names in the table"

@@ -5,7 +5,7 @@ such as a currency or a percentage, leaves the number as it is.
 """
 
 import re
-from datetime import datetime, time, timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Literal
 
@@ -29,7 +29,10 @@ BUILT_IN = {
 _Kind = Literal["number", "scientific", "date", "time", "duration", "code", "invisible"]
 
 _TOKEN = re.compile(r'"[^"]*"|\[[^]]*\]|[\\_*].|General|G/[^\s;_"\\]+|.', re.IGNORECASE)
-_DAY_MS = 86_400_000
+_DAY_MS, _MILLISECOND = 86_400_000, timedelta(milliseconds=1)
+_EPOCH, _EARLY_EPOCH, _EPOCH_1904 = map(
+    datetime.fromisoformat, ("1899-12-30", "1899-12-31", "1904-01-01")
+)
 _FALSE_LEAP_DAY = 60
 """The number of 29 February 1900, which only Excel's calendar has."""
 
@@ -86,19 +89,19 @@ def _classify(code: str) -> _Kind:
 
 
 def _to_temporal(days: float, kind: _Kind, is_1904: bool) -> Cell:
-    elapsed = timedelta(milliseconds=round(days * _DAY_MS))  # spreadsheets show no finer unit
+    elapsed = _MILLISECOND * round(days * _DAY_MS)  # spreadsheets show no finer unit
     if kind == "duration" or (kind == "time" and elapsed.days <= _FALSE_LEAP_DAY):
         return elapsed
     if is_1904:
-        epoch = "1904-01-01"
+        epoch = _EPOCH_1904
     elif elapsed and elapsed.days == 0:
         return elapsed
     elif days <= 0 or elapsed.days == _FALSE_LEAP_DAY:
         return INVALID_DATE
     else:
-        epoch = "1899-12-31" if elapsed.days < _FALSE_LEAP_DAY else "1899-12-30"
-    timestamp = datetime.fromisoformat(epoch) + elapsed
-    return timestamp.date() if timestamp.time() == time() else timestamp
+        epoch = _EARLY_EPOCH if elapsed.days < _FALSE_LEAP_DAY else _EPOCH
+    timestamp = epoch + elapsed
+    return timestamp if elapsed.seconds or elapsed.microseconds else timestamp.date()
 
 
 def _to_code(number: float, code: str) -> Cell:

@@ -12,12 +12,14 @@ from node.gateway.sources.workbooks.formulas import is_total
 from node.gateway.sources.workbooks.number_formats import EXACT_MAX
 from node.gateway.sources.workbooks.sheet import (
     INVALID_DATE,
+    ITEM_BYTES,
     ROUNDED,
     UNSAVED,
     Area,
     Cell,
     MemoryBudget,
     Sheet,
+    check_sheet_count,
     to_error,
 )
 
@@ -65,6 +67,7 @@ def read_ods(
                 if name in sheets:
                     raise ValueError("two sheets have one name")
                 if name:
+                    check_sheet_count(len(sheets) + 1)
                     sheet = sheets[name] = Sheet(budget) if is_wanted(len(sheets), name) else None
             case "table:table-column" if sheet is not None:
                 columns = _get_range(element, "columns-repeated", columns.stop)
@@ -74,7 +77,9 @@ def read_ods(
                 rows = _get_range(element, "rows-repeated", rows.stop)
                 _read_row(sheet, rows, element)
                 if is_hidden:
-                    sheet.hidden_rows.update(range(rows.start, len(sheet.rows)))
+                    hidden = range(rows.start, len(sheet.rows))
+                    budget.spend(len(hidden) * ITEM_BYTES)
+                    sheet.hidden_rows.update(hidden)
     return sheets
 
 
@@ -100,7 +105,7 @@ def _read_row(sheet: Sheet, rows: range, parent: Element) -> None:
             sheet.merge(area)
         formula = element.get("table:formula")
         if formula and is_total(_to_a1_notation(formula), top, left):
-            sheet.totals.setdefault(top, left)
+            sheet.add_total(top, left)
         cell = _read_cell(element, has_formula=bool(formula))
         if cell != "":
             sheet.put(rows[-1], columns[-1], cell)  # checks the size before anything is repeated

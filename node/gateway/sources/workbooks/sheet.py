@@ -7,39 +7,39 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
-from node.gateway.sources.file_tables import InvalidFile
-
-MEMORY_BASE_BYTES, MEMORY_PER_FILE_BYTE = 64 * 1024 * 1024, 100
-"""The memory that any workbook may take, and what each byte of its file adds to that."""
-
-MEMORY_BYTES_MAX = 1024 * 1024 * 1024
-"""Upper limit on the memory of any workbook."""
+from node.gateway.sources import file_limits
+from node.gateway.sources.file_limits import SHEET_COLUMNS_MAX, LimitExceeded
 
 ITEM_BYTES, SLOT_BYTES = 128, 16
 """The estimated memory of a row or similar object, and of a position in a row."""
 
-TOO_LARGE = (
-    "it is too large when unpacked; delete stray cells far from the table, or save the table as CSV"
-)
-
-COLUMNS_MAX = 16_384
-"""The width of a sheet in Excel and LibreOffice."""
-
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0e-\x1f]")
+
+
+class TooLargeUnpacked(LimitExceeded):
+    """A workbook exceeds what a file of its size may take of a `resource`, such as `memory`."""
+
+    def __init__(self, allowed_bytes: int, resource: str) -> None:
+        super().__init__(
+            f"it is too large when unpacked (over {file_limits.format_size(allowed_bytes)} of "
+            f"{resource}); delete stray cells far from the table, or {file_limits.USE_CSV}"
+        )
 
 
 class MemoryBudget:
     """Limits the estimated memory of what is read from a workbook, in proportion to its file."""
 
     def __init__(self, file_bytes: int) -> None:
-        allowed = MEMORY_BASE_BYTES + MEMORY_PER_FILE_BYTE * file_bytes
-        self._remaining_bytes = min(allowed, MEMORY_BYTES_MAX)
+        allowed = file_limits.WORKBOOK_MEMORY_BASE_BYTES
+        allowed += file_limits.WORKBOOK_MEMORY_PER_FILE_BYTE * file_bytes
+        self._allowed_bytes = min(allowed, file_limits.WORKBOOK_MEMORY_BYTES_MAX)
+        self._remaining_bytes = self._allowed_bytes
 
     def spend(self, size_bytes: int) -> None:
         """Deduct an amount. Raises InvalidFile if it exceeds what remains."""
         self._remaining_bytes -= size_bytes
         if self._remaining_bytes < 0:
-            raise InvalidFile(TOO_LARGE)
+            raise TooLargeUnpacked(self._allowed_bytes, "memory")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,15 +114,18 @@ class Sheet:
         if row >= len(self.rows) or column >= self.width:
             self._grow(max(len(self.rows), row + 1), max(self.width, column + 1))
         cells = self.rows[row]
-        cells.extend([""] * (column + 1 - len(cells)))
-        cells[column] = cell
+        if column == len(cells):
+            cells.append(cell)
+        else:
+            cells.extend([""] * (column + 1 - len(cells)))
+            cells[column] = cell
 
     def _grow(self, height: int, width: int) -> None:
-        if width > COLUMNS_MAX:
-            raise InvalidFile(f"the sheet has more than {COLUMNS_MAX} columns; delete some")
+        if width > SHEET_COLUMNS_MAX:
+            raise LimitExceeded(f"the sheet has more than {SHEET_COLUMNS_MAX} columns; delete some")
         new_rows, new_slots = height - len(self.rows), height * width - len(self.rows) * self.width
         self.budget.spend(new_rows * ITEM_BYTES + new_slots * SLOT_BYTES)
-        self.rows.extend([] for _ in range(new_rows))
+        self.rows += [[] for _ in range(new_rows)]
         self.width = width
 
     def merge(self, area: Area) -> None:
@@ -130,9 +133,15 @@ class Sheet:
         self.budget.spend(sum(map(sys.getsizeof, (area, *area, area.rows.stop, area.columns.stop))))
         self.merged.append(area)
 
+    def add_total(self, row: int, column: int) -> None:
+        """Record that a cell aggregates other rows."""
+        if row not in self.totals:
+            self.budget.spend(ITEM_BYTES + sys.getsizeof(row))
+            self.totals[row] = column
+
     def hide_columns(self, start: int, stop: int) -> None:
         """Record that the columns with start <= index < stop are hidden."""
-        columns = range(COLUMNS_MAX)[start:stop]
+        columns = range(SHEET_COLUMNS_MAX)[start:stop]
         self.budget.spend(len(columns) * ITEM_BYTES)
         self.hidden_columns.update(columns)
 
@@ -143,11 +152,16 @@ class Sheet:
 
 
 def _estimate_bytes(cell: Cell) -> int:
-    if not isinstance(cell, str | Unreadable):
-        return sys.getsizeof(cell)
-    text = str(cell)
+    if isinstance(cell, Unreadable):
+        cell = str(cell)
     # On its way into the table, a control character is escaped as six characters.
-    return sys.getsizeof(text) * (6 if _CONTROL.search(text) else 1)
+    is_escaped = type(cell) is str and not cell.isprintable() and _CONTROL.search(cell)
+    return cell.__sizeof__() * (6 if is_escaped else 1)
+
+
+def check_sheet_count(count: int) -> None:
+    """Raise LimitExceeded if a workbook has too many sheets."""
+    file_limits.check_count(count, file_limits.SHEETS_MAX, "sheets", "delete some")
 
 
 def name_cell(row: int, column: int) -> str:
@@ -159,7 +173,7 @@ def name_cell(row: int, column: int) -> str:
     return f"{letters}{row + 1}"
 
 
-@lru_cache(COLUMNS_MAX)
+@lru_cache(SHEET_COLUMNS_MAX)
 def parse_column(letters: str) -> int:
     """Return the index of a column such as AB. Raises ValueError for more than three letters."""
     if len(letters) > 3:

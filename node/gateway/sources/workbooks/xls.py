@@ -1,6 +1,7 @@
 """Reads XLS workbooks with xlrd, which reports the saved value of a formula but not its text."""
 
 import io
+import struct
 
 import xlrd
 from xlrd import compdoc
@@ -15,12 +16,15 @@ from node.gateway.sources.workbooks.sheet import (
     to_error,
 )
 
+_HYPERLINK_CLASS = bytes.fromhex("d0c9ea79f9bace118c8200aa004ba90b")
+"""Follows the range of cells in a hyperlink's record (MS-XLS §2.4.140)."""
+
 
 class XlsWorkbook:
     """An XLS file. `names` lists its sheets."""
 
     def __init__(self, content: bytes, budget: MemoryBudget) -> None:
-        _check_sector_chains(content)
+        budget.spend(ITEM_BYTES * _count_linked_cells(_read_stream(content)))
         self._budget = budget
         self._book = xlrd.open_workbook(
             file_contents=content,
@@ -65,11 +69,28 @@ class XlsWorkbook:
         return str(cell.value)
 
 
-def _check_sector_chains(content: bytes) -> None:
-    """Raise ValueError for a cycle of mini sectors (MS-CFB §2.4), which xlrd would read forever."""
+def _read_stream(content: bytes) -> bytes:
+    """Return bytes that contain the workbook's records in one piece."""
     if not content.startswith(compdoc.SIGNATURE):
-        return
+        return content
     document = compdoc.CompDoc(content, logfile=io.StringIO())
+    _check_sector_chains(document)
+    streams = (document.locate_named_stream(name)[0] for name in ("Workbook", "Book"))
+    return next(filter(None, streams), b"")
+
+
+def _count_linked_cells(stream: bytes) -> int:
+    """Return the total area of the hyperlinks, since xlrd stores an entry for each cell."""
+    cells, offset = 0, 7
+    while (offset := stream.find(_HYPERLINK_CLASS, offset + 1)) >= 0:
+        top, bottom, left, right = struct.unpack_from("<4H", stream, offset - 8)
+        if stream[offset - 12 : offset - 10] == b"\xb8\x01":
+            cells += max(1, bottom + 1 - top) * max(1, right + 1 - left)
+    return cells
+
+
+def _check_sector_chains(document: compdoc.CompDoc) -> None:
+    """Raise ValueError for a cycle of mini sectors (MS-CFB §2.4), which xlrd would read forever."""
     remaining = len(document.SSAT)
     for entry in document.dirlist:
         is_small = entry.tot_size < document.min_size_std_stream

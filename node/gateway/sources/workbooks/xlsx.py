@@ -5,13 +5,14 @@ import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable
-from contextlib import suppress
 from xml.etree.ElementTree import Element
 
 from node.gateway.sources.workbooks import number_formats
 from node.gateway.sources.workbooks.archives import Archive
 from node.gateway.sources.workbooks.formulas import is_total
 from node.gateway.sources.workbooks.sheet import (
+    ITEM_BYTES,
+    SLOT_BYTES,
     UNSAVED,
     Area,
     Cell,
@@ -49,7 +50,7 @@ class XlsxWorkbook:
         for part in related["sharedStrings"].values():
             for element in archive.iter_elements(part, whole=("si",)):
                 self._strings.append(_read_string(element))
-                budget.spend(sys.getsizeof(self._strings[-1]))
+                budget.spend(SLOT_BYTES + sys.getsizeof(self._strings[-1]))
 
     def read(self, name: str) -> Sheet:
         """Read one of the sheets."""
@@ -70,13 +71,14 @@ class XlsxWorkbook:
             for table in self._archive.iter_elements(table_part, empty=("table",)):
                 if int(table.get("totalsRowCount", 0)):
                     area = _parse_area(table.attrib["ref"])
-                    sheet.totals.setdefault(area.rows[-1], area.columns[0])
+                    sheet.add_total(area.rows[-1], area.columns[0])
         return sheet
 
     def _read_row(self, sheet: Sheet, row: int, element: Element, shared_totals: set[str]) -> None:
-        if row < 0:
+        if not 0 <= row <= sys.maxsize:
             raise ValueError("rows are numbered from 1")
         if _is_hidden(element, "ht"):
+            self._budget.spend(ITEM_BYTES)
             sheet.hidden_rows.add(row)
         column = -1
         for cell in element.findall("c"):
@@ -86,9 +88,9 @@ class XlsxWorkbook:
             if formula is not None:
                 group = formula.get("si")  # only the first cell of a shared formula has its text
                 if group in shared_totals or is_total(formula.text or "", row, column):
-                    sheet.totals.setdefault(row, column)
+                    sheet.add_total(row, column)
                     if group and group not in shared_totals:
-                        self._budget.spend(sys.getsizeof(group))
+                        self._budget.spend(ITEM_BYTES + sys.getsizeof(group))
                         shared_totals.add(group)
             sheet.put(row, column, self._read_cell(cell, formula is not None))
 
@@ -116,9 +118,10 @@ class XlsxWorkbook:
             case "d":
                 return re.sub(r"T00:00:00(\.0+)?$", "", text)
         code = self._formats.get(int(cell.get("s") or 0), "")
-        with suppress(ValueError):
+        try:
             return number_formats.interpret(float(text), code, is_1904=self._is_1904)
-        return text  # some libraries omit the type of a string
+        except ValueError:
+            return text  # some libraries omit the type of a string
 
     def _read_formats(self, parts: Iterable[str]) -> dict[int, str]:
         """Return the number format's code by the index of the cell style."""
@@ -169,6 +172,8 @@ def _parse_area(reference: str) -> Area:
 
 def _read_string(element: Element) -> str:
     """Join the runs of rich text, without the phonetic guides (§18.4.6)."""
+    if len(element) == 1 and (only := element[0]).tag == "t" and not len(only):
+        return _unescape(only.text or "")
     runs = [child for child in element if child.tag != "rPh"]
     texts = [node.text or "" for run in runs for node in run.iter("t")]
     return "".join(map(_unescape, texts))
