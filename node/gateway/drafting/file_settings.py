@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
-from zipfile import BadZipFile, ZipFile
+from zipfile import BadZipFile
 
 from contracts.catalogue import FieldType
 from node.errors import ConfigInvalid
@@ -31,6 +31,7 @@ from node.gateway.sources.files import FileSource
 from node.gateway.sources.layouts import Record
 from node.gateway.sources.locale_formats import DATES, NUMBERS, to_plain
 from node.gateway.sources.spreadsheets import iter_records, measure_sheet, read_sheet, read_sheets
+from node.gateway.sources.workbooks.archives import open_zip, read_workbook_file
 from node.gateway.sources.workbooks.sheet import Sheet
 
 HEAD_LINES, TAIL_LINES = 500, 100
@@ -139,8 +140,9 @@ def _suggest_kind(path: Path) -> str:
         return "json"
     if start.startswith(b"PK\3\4"):
         try:
-            with ZipFile(path) as archive:
-                names = archive.namelist()
+            names = open_zip(read_workbook_file(path)).namelist()
+        except InvalidFile as error:
+            raise SourceDataError(f"{path.name}: {error}") from None
         except BadZipFile:
             names = []
         if "xl/workbook.xml" in names or "content.xml" in names:

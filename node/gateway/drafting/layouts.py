@@ -15,6 +15,7 @@ from typing import Any
 from node.gateway.drafting.field_types import PLACEHOLDERS, infer_value_type
 from node.gateway.drafting.questions import DeclarationRequired
 from node.gateway.sources.csv_files import DELIMITERS, parse_records
+from node.gateway.sources.file_limits import COLUMNS_MAX, TooManyColumns
 from node.gateway.sources.layouts import Record
 
 EXCERPT_CHARACTERS = 60
@@ -70,7 +71,9 @@ def suggest_delimiter(lines: Sequence[str]) -> str:
 
 
 def suggest_layout(settings: dict[str, Any], ends: FileEnds) -> TableOutline:
-    """Complete the settings of a `Layout`. Raises DeclarationRequired."""
+    """Complete the settings of a `Layout`. Raises DeclarationRequired or TooManyColumns."""
+    if ends.head and median_high(each.filled for each in ends.head) > COLUMNS_MAX:
+        raise TooManyColumns
     if "header_lines" not in settings:
         settings["header_lines"] = 0 if settings.get("column_names") else _count_titles(ends.head)
     above = [each for each in ends.head if each.number <= settings["header_lines"]]
