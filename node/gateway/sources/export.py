@@ -78,6 +78,9 @@ DEFAULT_SCALE = 18
 SORT_KEYS_MAX, SORT_KEY_BYTES = 8, 256
 """Wide rows that agree in this many sort keys, or bytes of them, are ordered by their CSV."""
 
+MERGED_ROWS, MERGED_CELLS_MAX = 122_880, 16_000_000
+"""DuckDB merges this many sorted rows at once. With more cells, they exceed `MEMORY_LIMIT`."""
+
 _OPTIONS = {"parquet": "FORMAT parquet, ROW_GROUP_SIZE_BYTES '16MB'", "csv": "FORMAT csv, HEADER"}
 
 _VALUE_TYPES = {
@@ -230,12 +233,13 @@ class _FileExport:
             order = ", ".join(f"{key} NULLS FIRST" for key in _list_keys(plan, self._format))
             select = f"{_build_select(plan, self._format)} ORDER BY {order}"
             with suppress(duckdb.OutOfMemoryException), self._report_first_column(plan):
-                count = runner.copy(select, _OPTIONS[self._format], (), output.write)
-                output.seek(0)
-                while piece := output.read(PIECE_BYTES_MAX):
-                    self._check()
-                    write(piece)
-                return count
+                if _may_fit_in_memory(plan, runner):
+                    count = runner.copy(select, _OPTIONS[self._format], (), output.write)
+                    output.seek(0)
+                    while piece := output.read(PIECE_BYTES_MAX):
+                        self._check()
+                        write(piece)
+                    return count
         with closing(LineSorter(self._directory)) as sorter:
             with self._open_runner() as runner, self._report_first_column(plan):
                 select = _build_lines(plan, self._format)
@@ -272,6 +276,13 @@ class _FileExport:
                     select = _build_select(replace(plan, columns=[column]), self._format)
                     runner.fetch_row(f"SELECT max(COLUMNS(*)) FROM ({select})")
             raise
+
+
+def _may_fit_in_memory(plan: _Plan, runner: CopyRunner) -> bool:
+    """Return whether it is worth trying DuckDB's sort, which converts the rows before it fails."""
+    rows_max = MERGED_CELLS_MAX // len(plan.columns)
+    excess = f"SELECT 1 FROM {plan.rows} LIMIT 1 OFFSET {rows_max}"
+    return rows_max >= MERGED_ROWS or runner.fetch_row(excess) is None
 
 
 def _list_keys(plan: _Plan, file_format: FileFormat) -> Iterator[str]:

@@ -227,6 +227,20 @@ def test_rows_that_duckdb_cannot_sort_are_exported_alike(tmp_path, monkeypatch, 
     assert parse_export(content, fields, file_format) == parse_export(expected, fields, file_format)
 
 
+@pytest.mark.parametrize(("cells_max", "sorts"), [(2, 0), (3, 1)])
+def test_duckdb_is_not_asked_to_sort_what_cannot_fit(open_csv, monkeypatch, cells_max, sorts):
+    source, selects, copy = open_csv(["b", "c", "a"], ["person"]), [], CopyRunner.copy
+
+    def record(runner, select, *arguments):
+        selects.append(select)
+        return copy(runner, select, *arguments)
+
+    monkeypatch.setattr(CopyRunner, "copy", record)
+    monkeypatch.setattr(export, "MERGED_CELLS_MAX", cells_max)
+    assert export_file(source, [PERSON], "csv").split()[1:] == [b"a", b"b", b"c"]
+    assert sum("ORDER BY" in select for select in selects) == sorts
+
+
 def test_export_of_a_file_stops_before_the_disk_is_full(open_csv, monkeypatch):
     free = (SimpleNamespace(free=size) for size in chain([100], repeat(49)))
     monkeypatch.setattr(export.shutil, "disk_usage", lambda _: next(free))
