@@ -125,7 +125,7 @@ class _Flattener:
                 row = cursor.read(decoder, errors="strict")
                 if not (type(row) is dict or (location and type(row) is list)):
                     raise InvalidFile(f"row {number} is not an object; {EXPECTED}")
-                if type(row) is list or not _CONTAINERS.isdisjoint(map(type, row.values())):
+                if isinstance(row, list) or not _CONTAINERS.isdisjoint(map(type, row.values())):
                     row = _to_object(self._flatten(row, "", [], depth=1))
                 yield self._to_cells(number, row)
             except UnicodeError:
