@@ -12,7 +12,13 @@ from hashlib import sha256
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from node.gateway.sources.file_limits import ROW_BYTES_MAX, RowTooLarge, check_names
+from node.gateway.sources.file_limits import (
+    COLUMNS_MAX,
+    ROW_BYTES_MAX,
+    RowTooLarge,
+    TooManyColumns,
+    check_names,
+)
 from node.gateway.sources.file_tables import FileTable, FileTraits, InvalidFile
 from node.gateway.sources.layouts import Layout, Record
 from node.gateway.sources.memory_tables import TextRow, encode_batches, store_table
@@ -45,13 +51,15 @@ def load_sheet(path: Path, name: str | None, layout: Layout) -> FileTable:
     has_header = layout.column_names is None
     grid = Grid(sheet, layout.header_lines if has_header else None, rows)
     columns = grid.columns if has_header else range(len(names))
-    check_names([names[each] for each in columns])
+    if len(columns) > COLUMNS_MAX:
+        raise TooManyColumns
     try:
         grid.check()
     except InvalidFile as error:
         raise InvalidFile(str(error), InvalidFile.GRID) from None
     batches = encode_batches(_to_row(row, sheet.rows[row]) for row in rows)
     table = store_table([names[each] for each in columns], columns, batches, has_typed_cells=True)
+    check_names(table.names)
     traits = FileTraits(
         headings=layout.list_headings(_to_records(sheet, range(layout.header_lines))),
         other_sheets=None if name is None else sheet.other_names,
