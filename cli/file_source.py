@@ -14,8 +14,8 @@ from cli.client import CHECK_TIMEOUT_S, Client, validate_short_name
 from cli.file_options import SETTINGS, format_options, parse_setting, to_option
 from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
 from cli.prompts import Prompter
-from common.file_limits import SECRET_FILE, SETTINGS_FILE
 from cli.steps import show_steps
+from common.file_limits import SECRET_FILE, SETTINGS_FILE
 from common.paths import path_exists
 from common.text_files import read_text_file
 from contracts.catalogue import FieldType, Query, SourceField
