@@ -2,20 +2,28 @@
 
 from typing import NamedTuple
 
+from concordat_client.encoding import READ_BYTES_MAX
+
 from audit.file_limits import PROOF_FILE, VOTER_CHAIN_FILE
-from cli import client, import_xroad
+from audit.openings import OPENING_BYTES_MAX
+from audit.proofs import format as proof_format
+from audit.sources import live_source
+from cli import apply_documents, apply_files, client, import_xroad
+from cli.audit import bundle_content
 from common import cedar, file_limits
 from common.bounded_files import FileLimit
 from common.bounded_files import format_size as size
 from common.json_structure import JSON_DEPTH_MAX
 from contracts.catalogue import FIELDS_MAX
+from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.policies import POLICY_BYTES_MAX
 from docs.generate.markdown import table
 from node.admin import backup
 from node.admin.server.http_server import HEADERS_BYTES_MAX
 from node.config import HttpSection, LimitsSection
 from node.gateway.drafting import interfaces, json_schemas, references, services, wsdl
-from node.gateway.protocols import xml
+from node.gateway.protocols import bodies, json, multipart, xml
+from node.gateway.sources import file_limits as registers
 from node.gateway.sources import http, http_reader
 from node.outbound import upstream
 from node.privacy.oidc import issuer_client
@@ -48,6 +56,42 @@ def _file_row(name: str, limit: FileLimit) -> Row:
 
 
 _SOURCES = {
+    "register-file": Row(
+        "Register file",
+        f"CSV: {size(registers.CSV_BYTES_MAX)}. JSON: {size(registers.JSON_BYTES_MAX)}. "
+        f"Either: {registers.ROWS_MAX:,} rows, {size(registers.TABLE_BYTES_MAX)} in memory after "
+        "compression",
+        "`dataset add` stops, and a node's lookups fail with `source-invalid-data`, as in the next "
+        "five rows. Convert the file to Parquet.",
+    ),
+    "register-columns": Row(
+        "Columns of a file",
+        f"{registers.COLUMNS_MAX:,}, with names of {registers.NAME_CHARACTERS_MAX:,} characters",
+        "Export fewer columns.",
+    ),
+    "register-row": Row(
+        "Row of a file other than Parquet",
+        f"{size(registers.ROW_BYTES_MAX)}; skipped lines, {size(registers.SKIPPED_BYTES_MAX)}",
+        "Check the file's quotation marks and layout.",
+    ),
+    "json-register": Row(
+        "Structure of a JSON register",
+        f"{registers.DEPTH_MAX} levels, {registers.JSON_CELLS_MAX:,} rows times keys, "
+        f"{registers.JSON_MEMBERS_MAX:,} keys in an object around the rows",
+        "Convert the file to Parquet.",
+    ),
+    "workbook": Row(
+        "Workbook",
+        f"{size(registers.WORKBOOK_BYTES_MAX)}, {registers.SHEETS_MAX:,} sheets, "
+        f"{size(registers.UNPACKED_BYTES_MAX)} unpacked, "
+        f"{size(registers.WORKBOOK_MEMORY_BYTES_MAX)} in memory. Both are less for a small file.",
+        "Save the table as CSV.",
+    ),
+    "parquet": Row(
+        "Parquet file",
+        f"{registers.PARQUET_ROWS_MAX:,} rows, a footer of {size(registers.FOOTER_BYTES_MAX)}",
+        "Write larger row groups, or split the file.",
+    ),
     "table-columns": Row(
         "Columns of a database table", f"{FIELDS_MAX} fields", "The others are not published."
     ),
@@ -99,6 +143,14 @@ _REQUESTS = {
         f"{size(_LIMITS.call_body_bytes_max)} (`limits.call_body_bytes_max`)",
         "`body-too-large`.",
     ),
+    "call-structure": Row(
+        "Body of a call that the node has to read",
+        f"JSON: {json.REQUEST_VALUES_MAX:,} values, {json.REQUEST_DEPTH_MAX} levels. "
+        f"XML: {xml.NESTING_MAX} levels or attributes. Form: {bodies.FORM_FIELDS_MAX} parameters. "
+        f"SOAP: {multipart.PARTS_MAX:,} parts. Located identifiers, with the URL and headers: "
+        f"{size(QUERY_BYTES_MAX)}",
+        "`invalid-call`. Send several calls.",
+    ),
     "reported-entry": Row(
         "Entry in a stream of reported exchanges",
         size(ENTRY_BYTES_MAX),
@@ -130,6 +182,12 @@ _FILES = {
     "document-file": _file_row(
         "File with an offer, policy, calendar or vocabulary", file_limits.DOCUMENT_FILE
     ),
+    "apply-file": Row(
+        "File of `apply`",
+        f"{size(apply_files.FILE_BYTES_MAX)}, {apply_documents.VALUES_MAX:,} values, "
+        f"{apply_documents.NESTING_MAX} levels; {apply_files.OBJECTS_MAX:,} objects in a run",
+        "Nothing is applied. Apply it in parts.",
+    ),
     "monitoring-file": Row(
         "X-Road monitoring data",
         f"{size(import_xroad.MONITORING_FILE.bytes_max)}, "
@@ -143,13 +201,30 @@ _FILES = {
         "No backup is written. Check the paths in `node.toml`.",
     ),
     "proof-file": _file_row("Proof", PROOF_FILE),
-    "voter-chain-file": _file_row("Voter chain", VOTER_CHAIN_FILE),
+    "voter-chain-file": _file_row("Voter chain or checkpoint", VOTER_CHAIN_FILE),
+    "proof-values": Row(
+        "JSON values in a proof, voter chain or checkpoint",
+        f"{proof_format.JSON_VALUES_MAX:,}",
+        "It is invalid.",
+    ),
+    "bundle-content": Row(
+        "Query result for `audit check --content`",
+        f"{size(bundle_content.ROWS_BYTES_MAX)}, {bundle_content.ROWS_ARRAYS_MAX:,} rows",
+        "Pass only that exchange's result.",
+    ),
+    "opening": Row("Line in a file of openings", size(OPENING_BYTES_MAX), "Fetch them again."),
+    "client-file": Row(
+        "File that the Python client verifies",
+        size(READ_BYTES_MAX),
+        "Check that this is the right file.",
+    ),
 }
 
 _RESPONSES = {
     "node-response": Row(
         "Response of a node to a command, other than a download",
-        size(client.RESPONSE_BYTES_MAX),
+        f"{size(client.RESPONSE_BYTES_MAX)}; a page of the ledger or a proof, "
+        f"{size(live_source.PAGE_BYTES_MAX)}",
         "The command fails. Check its URL.",
     ),
     "peer-frame": Row(

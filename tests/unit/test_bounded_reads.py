@@ -9,9 +9,7 @@ UNBOUNDED = re.compile(
 )
 
 OWN_FILES = {
-    "audit/mirror/reader.py",
     "audit/mirror/tables.py",
-    "audit/sources/mirror_source.py",
     "audit/verify/trusted_checkpoint.py",
     "cli/audit/export.py",
     "node/admin/dev.py",
@@ -40,12 +38,9 @@ OWN_FILES = {
 """The modules that read only what the software has written, or what is installed with it."""
 
 CHECKED_BEFORE = {
-    "cli/audit/bundle_content.py",
     "node/gateway/sources/csv_files.py",
-    "node/gateway/sources/json_documents.py",
-    "node/gateway/sources/spreadsheets.py",
 }
-"""The modules of registers and bundles, whose limits have their own tests."""
+"""The modules that check a size themselves, or read only the end of a file."""
 
 
 def test_only_the_softwares_own_files_are_read_without_a_limit() -> None:

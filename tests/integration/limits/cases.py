@@ -17,6 +17,7 @@ import httpx2
 from support.json_api import JsonApi, Reply, json_api, read
 
 from cli import import_xroad
+from cli.audit import openings
 from cli.client import Client
 from cli.json_files import read_json_file
 from common.cedar import find_policy_errors
@@ -176,6 +177,11 @@ def post_json(text: str) -> Callable[[Setup], object]:
     return lambda setup: setup.post("/v1/exchanges", text, Content_Type="application/json")
 
 
+def read_openings(setup: Setup) -> object:
+    with setup.huge.open("rb") as file:
+        return list(openings._parse([("openings", file)]))
+
+
 def back_up(setup: Setup) -> object:
     return _read_config_files(setup.write(f'[node]\ndepartment = "a"\ngenesis = "{setup.huge}"'))
 
@@ -255,6 +261,7 @@ def list_cases() -> list[Case]:
             lambda setup: read_json_file(setup.write("[" * 4_000_000), DOCUMENT_FILE, ""),
         ),
         Case("settings-file", "InvalidDescription", lambda _: parse_review(b"a=" + b"[" * 100_000)),
+        Case("opening", "more than 16777216 bytes in a line", read_openings),
         Case("backup", "exceed 16777216 bytes", back_up),
         Case("node-response", "larger than 128 MiB", ask_node),
         Case(

@@ -88,10 +88,11 @@ SETTINGS = {
 
 OTHER_REFUSALS = {
     "concordat audit check --body": "discloses no call",
+    "concordat audit check --content": "the limits for a query's result",
     "concordat-node restore file": "it is not an age file",
     "concordat-node restore-vault file": "it is not an age file",
 }
-"""The files that are streamed, and so have no limit."""
+"""The files whose refusal has other words. Those that are streamed have no limit."""
 
 
 def is_input_file(parameter: click.Parameter) -> bool:
@@ -214,7 +215,6 @@ def refusals(
         **dict(list_parameter_cases(node, huge)),
         **dict(list_setting_cases(folder, huge, node.http_port)),
     }
-    del cases["concordat audit check --content"]  # it has no limit yet
     del cases["concordat-node run --config"]  # it logs, and would take over the process
     for name, case in cases.items():
         role = "auditor" if "audit" in case["line"] else "steward"
