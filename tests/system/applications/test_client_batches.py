@@ -358,7 +358,7 @@ def test_command_waits_for_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None
         sent.append(request)
         return build_problem_response(Problem("denied", "no"))
 
-    monkeypatch.setattr(httpx2.Client, "send", send)
+    monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", send)
     monkeypatch.setattr(CommandClient, "announce", lambda _: None)
     words = "a/b --all --case A --timeout-ms 120000 --url http://node --token cct_any"
     CliRunner().invoke(main, ["exchange", "get", *words.split()])

@@ -32,6 +32,9 @@ class FailingSource:
     def is_refusing_connections(self) -> bool:
         return False
 
+    def prepare(self, published: object) -> None:
+        pass
+
     def check_access(self) -> None:
         self.threads.append(threading.current_thread().name)
         raise self.error
