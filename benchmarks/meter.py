@@ -85,3 +85,10 @@ def time_ms(action: Callable[[], object]) -> float:
     started_s = time.perf_counter()
     action()
     return 1e3 * (time.perf_counter() - started_s)
+
+
+def time_cpu_s(action: Callable[[], object]) -> float:
+    """Return the CPU time that this process spends on an action."""
+    started_s = time.process_time()
+    action()
+    return time.process_time() - started_s

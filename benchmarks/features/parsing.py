@@ -8,7 +8,7 @@ import os
 import resource
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from xml.parsers import expat
@@ -21,6 +21,7 @@ from support.cluster import build_command
 from benchmarks.features.consortium import CONSUMER, PROVIDER, Consortium
 from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
+from benchmarks.meter import time_cpu_s
 from cli.output import CommandError
 
 FIRST_ROWS = 100
@@ -37,12 +38,6 @@ class _WideRegister(Register):
             cells = Register._build_row(self, index + 37 * copy)
             row |= {f"{name}_{copy}": cell for name, cell in cells.items() if name != SUBJECT}
         return row
-
-
-def _time_cpu_s(action: Callable[[], object]) -> float:
-    started_s = time.process_time()
-    action()
-    return time.process_time() - started_s
 
 
 def _run_in_duckdb(statement: str) -> None:
@@ -87,7 +82,7 @@ def _measure_edition(
 ) -> Iterator[FeatureCost]:
     edition = register.write(path.with_stem("edition"))
     floor = "expat with empty handlers" if path.suffix == ".xlsx" else "DuckDB's own reading"
-    floor_s = _time_cpu_s(partial(_read_bare, edition))
+    floor_s = time_cpu_s(partial(_read_bare, edition))
     cost = consortium.create_meter().measure(partial(_serve, consortium, register, edition, path))
     figure = f"Loading and checking {path.suffix[1:].upper()}, provider's CPU s"
     yield FeatureCost(figure, _describe(register), cost.cpu_ms[PROVIDER] / 1e3, floor, floor_s, "")
@@ -112,7 +107,7 @@ def _measure_wide_table(consortium: Consortium) -> Iterator[FeatureCost]:
         register = _WideRegister(size, is_other_shape)
         yield from _measure_edition(consortium, register, path)
         copy = f"COPY (FROM '{path}' ORDER BY ALL) TO '{output}'"
-        floor_s = _time_cpu_s(partial(_run_in_duckdb, copy))
+        floor_s = time_cpu_s(partial(_run_in_duckdb, copy))
         output.unlink()
         arguments = ("exchange", "export", f"{PROVIDER}/wide", "-o", output, "--case=N-1")
         export = partial(consortium.run, CONSUMER, "app", *arguments)

@@ -14,6 +14,7 @@ from support.write_load import wait_for
 from benchmarks.features.consortium import PROVIDER, Consortium
 from benchmarks.features.tables import SUBJECT, Register
 from benchmarks.figures import FeatureCost
+from benchmarks.meter import time_cpu_s
 from cli.output import CommandError
 
 LOADING = "The node loads a new edition"
@@ -30,7 +31,7 @@ def measure_csv(consortium: Consortium) -> Iterator[FeatureCost]:
         yield cost
         statement = f"CREATE TABLE register AS FROM '{file}'"
         with duckdb.connect(config={"threads": 1}) as database:
-            plain_s = _time_cpu_s(lambda: database.execute(statement))  # noqa: B023 - called at once
+            plain_s = time_cpu_s(lambda: database.execute(statement))  # noqa: B023 - called at once
         yield FeatureCost(cost.figure, cost.size, cost.value, "DuckDB loads it", plain_s, "")
 
 
@@ -73,7 +74,7 @@ def measure_table(consortium: Consortium) -> Iterator[FeatureCost]:
             database.executemany(f"INSERT INTO register VALUES ({values})", reader)
             database.commit()
             select = "SELECT * FROM register"
-            read_s = _time_cpu_s(lambda: sum(1 for _ in database.execute(select)))  # noqa: B023
+            read_s = time_cpu_s(lambda: sum(1 for _ in database.execute(select)))  # noqa: B023
         options = ["--table=register", f"--name={file.stem}"]
         cpu_s = _publish(consortium, file, register.fields, *options)
         figure = "`dataset add` of a SQLite table, CPU s"
@@ -144,12 +145,6 @@ def _get_sql_type(name: str) -> str:
     if name == "income" or name.startswith("amount"):
         return "REAL"
     return {"household": "INTEGER", "born": "DATE", "registered": "DATE"}.get(name, "TEXT")
-
-
-def _time_cpu_s(action: Callable[[], object]) -> float:
-    started_s = time.process_time()
-    action()
-    return time.process_time() - started_s
 
 
 ROWS = {
