@@ -13,6 +13,7 @@ from babel.numbers import list_currencies
 from common.identifiers import NumberFormat
 from common.number_declaration import spell_positions
 from contracts.resident_number import parse_pattern
+from node.system.gil import find_in_windows
 
 _CACHE_SIZE = 256
 
@@ -23,7 +24,7 @@ _OTHER_VALUES = re.compile(
     r"""
       ://[^\s"'<>;|]*+ | [?&]\w++=[\w.-]++  # a URL, or the query of a relative one
     | \d:\d\d,\d++  # a fraction of a second
-    | (?<![\w,]) \d{1,3},\d++ (?![\w,])  # a decimal comma
+    | (?<![\w,]) \d{1,3},\d{1,1000}+ (?![\w,])  # a decimal comma
     | (?:POINT|LINESTRING|POLYGON|BOX) [\sZM]*+ \( [-+\d\s.,()]*+  # well-known text
     | (?:coordinates|bbox) [\\"'\s]*+ : [-+\d\s.,\[\]]*+  # GeoJSON
     | (?:time|timestamp|date|created|updated|_at|_ms|amount|price|total|phone)
@@ -32,14 +33,15 @@ _OTHER_VALUES = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 
-_JOINED_NAME = re.compile(r"\b[A-Z][^\W\dA-Z_]+[/_-](?=\w)|(?<=\d)[/_-][A-Z][^\W\dA-Z_]+\b")
+_NAME = r"[A-Z][^\W\dA-Z_]{1,1000}"
+_JOINED_NAME = re.compile(rf"\b{_NAME}[/_-](?=\w)|(?<=\d)[/_-]{_NAME}\b")
 _START = r"(?<![0-9A-Za-z+@$€£¥-])(?<![0-9A-Za-z][./_])"
 _END = r"(?![0-9A-Za-z%€元]|[-./_@][0-9A-Za-z])"
 
 
 def has_candidate(number_format: NumberFormat, text: str) -> bool:
     """Return whether any part of a string has the shape of a resident number. This is fast."""
-    number, _ = _compile(number_format)
+    number, *_ = _compile(number_format)
     return number.search(unicodedata.normalize("NFKC", text)) is not None
 
 
@@ -47,19 +49,32 @@ def find_numbers(number_format: NumberFormat, text: str) -> set[str]:
     """Return the resident numbers in a string as written. Each may lack one leading zero."""
     if not has_candidate(number_format, text):
         return set()
-    number, group = _compile(number_format)
+    number, group, group_start = _compile(number_format)
     text = unicodedata.normalize("NFKC", text)
     if not text.strip().isdigit() and _AMOUNT.fullmatch(text):
         return set()
-    text = _OTHER_VALUES.sub(" ", _ESCAPE.sub(" ", text))
-    text = _JOINED_NAME.sub(" ", text)
-    found = {match[1] for each in group.finditer(text) for match in number.finditer(each[0])}
+    text = _blank_out(_JOINED_NAME, _blank_out(_OTHER_VALUES, _ESCAPE.sub(" ", text)))
+    found: set[str] = set()
+    end = 0
+    for start in find_in_windows(group_start, text):  # A group may be longer than a window.
+        if start.start() >= end and (joined := group.match(text, start.start())):
+            found.update(match[1] for match in number.finditer(joined[0]))
+            end = joined.end()
     return {each for each in found if each.strip("0")}  # Registers store 0 for "unknown".
 
 
+def _blank_out(pattern: re.Pattern[str], text: str) -> str:
+    """Like `pattern.sub(" ", text)`. The pattern must keep to `gil.LOOKAHEAD_LENGTH_MAX`."""
+    kept, start = [], 0
+    for match in find_in_windows(pattern, text):
+        kept.append(text[start : match.start()])
+        start = match.end()
+    return " ".join([*kept, text[start:]])
+
+
 @lru_cache(maxsize=_CACHE_SIZE)
-def _compile(number_format: NumberFormat) -> tuple[re.Pattern[str], re.Pattern[str]]:
-    """Return expressions for one number, and for numbers that only / or - joins to each other."""
+def _compile(number_format: NumberFormat) -> tuple[re.Pattern[str], ...]:
+    """Return expressions for a number, for a group that only / or - joins, and for its start."""
     shapes: list[tuple[str, ...]] = []
     for positions in map(parse_pattern, number_format.patterns):
         shapes += [positions, spell_positions(positions, number_format.spelling)]
@@ -68,5 +83,5 @@ def _compile(number_format: NumberFormat) -> tuple[re.Pattern[str], re.Pattern[s
     longest_first = sorted(set(filter(None, shapes)), key=lambda shape: (-len(shape), shape))
     number = "|".join("".join(f"[{re.escape(each)}]" for each in shape) for shape in longest_first)
     item = rf"({number})(?:\.0)?"  # as a list of floats has them
-    flags = re.IGNORECASE | re.ASCII
-    return re.compile(item, flags), re.compile(f"{_START}{item}(?:[/-]{item})*{_END}", flags)
+    expressions = item, f"{_START}{item}(?:[/-]{item})*{_END}", f"{_START}(?={item})."
+    return tuple(re.compile(each, re.IGNORECASE | re.ASCII) for each in expressions)

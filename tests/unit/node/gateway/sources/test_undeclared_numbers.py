@@ -1,6 +1,7 @@
 """Columns that list persons are told from ordinary ones, since their refusal cannot be waived."""
 
 import csv
+import re
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -9,9 +10,11 @@ import pytest
 
 from common.identifiers import NumberFormat
 from contracts.catalogue import SourceField
+from node.gateway.sources import embedded_numbers
 from node.gateway.sources.embedded_numbers import find_numbers
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.undeclared_numbers import classify_columns
+from node.system.gil import LOOKAHEAD_LENGTH_MAX, WINDOW_LENGTH
 
 NINE_DIGITS = NumberFormat(("[0-9]{9}",), "####.##.###")
 CHINA = NumberFormat(("[1-9][0-9]{16}[0-9X]",))
@@ -65,6 +68,36 @@ def test_numbers_are_found_in_other_spellings() -> None:
 )
 def test_other_values_have_no_number(text: str) -> None:
     assert find_numbers(NINE_DIGITS, text) == set()
+
+
+@pytest.mark.parametrize("name", ["_OTHER_VALUES", "_JOINED_NAME"])
+def test_long_cell_is_searched_in_short_steps(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """A search holds the GIL, so one over a whole cell would stall the event loop."""
+    pattern, lengths = getattr(embedded_numbers, name), []
+
+    class Recorder:
+        match = pattern.match
+
+        def search(self, text: str, start: int, end: int) -> re.Match[str] | None:
+            lengths.append(end - start)
+            return re.Pattern.search(pattern, text, start, end)
+
+        def sub(self, replacement: str, text: str) -> str:
+            lengths.append(len(text))
+            return re.Pattern.sub(pattern, replacement, text)
+
+    monkeypatch.setattr(embedded_numbers, name, Recorder())
+    assert find_numbers(NINE_DIGITS, "word " * WINDOW_LENGTH + f"Ben/{A} price: {B}") == {A}
+    assert max(lengths) <= WINDOW_LENGTH + LOOKAHEAD_LENGTH_MAX
+
+
+@pytest.mark.parametrize(
+    "value",
+    [f"price: {B}", f"://h/{'x' * 3_000},{B}", f"1,{'2' * 3_000}x", f"1-A{'a' * 3_000}1"],
+    ids=["member", "url", "decimal", "name"],
+)
+def test_value_may_cross_the_end_of_a_window(value: str) -> None:
+    assert find_numbers(NINE_DIGITS, " " * (WINDOW_LENGTH - 2) + f"{value} Ben/{A}") == {A}
 
 
 @pytest.mark.parametrize(
