@@ -39,7 +39,9 @@ SOURCE_TIMEOUT_S = 90.0
 """Timeout per source."""
 
 FILE_BYTES_PER_S = 100_000
-"""A file adds the time to read it at this rate, which allows for a workbook on a busy machine."""
+"""Until it is checked, a file adds the time to read it at this rate. A workbook is that slow."""
+
+_POLL_S = 0.5
 
 
 def check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list[HealthCheck]:
@@ -62,14 +64,16 @@ def _iter_source_problems(
     """Check the sources in parallel, and yield a check for each error, timeout or missing index."""
     pending = iter(list(sources))
     results: dict[str, list[HealthCheck]] = {}
-
-    file_bytes: list[int] = []
+    deadlines_s: dict[str, float] = {}
+    rounds = math.ceil(len(sources.datasets) / SOURCE_THREADS)
+    common_deadline_s = time.monotonic() + SOURCE_TIMEOUT_S * rounds
 
     def worker() -> None:
         for name, source in pending:
+            deadlines_s[name] = max(common_deadline_s, time.monotonic() + SOURCE_TIMEOUT_S)
             if isinstance(source, FileSource) and source.local_file is not None:
                 with suppress(OSError):  # The check reports it.
-                    file_bytes.append(source.local_file.path.stat().st_size)
+                    deadlines_s[name] += source.local_file.path.stat().st_size / FILE_BYTES_PER_S
             checks: list[HealthCheck] = []
             with catch_as_failed_check("sources", checks):
                 fields = published.get(name, ())
@@ -85,19 +89,17 @@ def _iter_source_problems(
                     if isinstance(source, FileSource) and fields:
                         checks += _check_recorded_layout(name, source, fields)
             results[name] = checks
+            deadlines_s[name] = time.monotonic() + _POLL_S  # for this worker to take the next
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
     threads = [threading.Thread(target=worker, daemon=True) for _ in range(SOURCE_THREADS)]
-    rounds = math.ceil(len(sources.datasets) / SOURCE_THREADS)
-    deadline_s = time.monotonic() + SOURCE_TIMEOUT_S * rounds
     for thread in threads:
         thread.start()
     for thread in threads:
-        while thread.is_alive():
-            left_s = deadline_s + sum(file_bytes) / FILE_BYTES_PER_S - time.monotonic()
-            if left_s <= 0:
-                break
-            thread.join(left_s)
+        while thread.is_alive() and time.monotonic() < max(
+            [common_deadline_s, *deadlines_s.copy().values()]
+        ):
+            thread.join(_POLL_S)
     for name in sources.datasets:
         if name in results:
             yield from results[name]

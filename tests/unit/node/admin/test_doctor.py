@@ -243,6 +243,27 @@ def test_hanging_database_is_reported(node_dir: Path, monkeypatch: pytest.Monkey
     assert "the source of x did not respond" in check_line(result, "sources")
 
 
+def test_checked_file_does_not_extend_the_timeout_of_another_source(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    released = threading.Event()
+
+    def find_errors(name: str, *_: object, **__: object) -> list[Any]:
+        if name == "x":
+            released.wait(10)
+        return []
+
+    monkeypatch.setattr("node.admin.doctor.sources.find_source_errors", find_errors)
+    monkeypatch.setattr("node.admin.doctor.sources.SOURCE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("node.admin.doctor.sources.FILE_BYTES_PER_S", 0.01)
+    (node_dir / "y.csv").write_text("a\n1\n")
+    append_config(node_dir, f'{SOURCE}kind = "csv"\npath = "x.csv"')
+    append_config(node_dir, '\n[sources.y]\ndataset = "y"\nkind = "csv"\npath = "y.csv"')
+    result = run_doctor(node_dir)
+    released.set()
+    assert "the source of x did not respond" in check_line(result, "sources")
+
+
 def test_stalled_disk_is_listed_before_the_unresponsive_node(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
