@@ -7,6 +7,7 @@ it allocates what the limit bounds. `dataset add` and the node use the same read
 from collections.abc import Sequence
 from pathlib import Path
 
+from common.bounded_files import format_size
 from node.gateway.sources.file_tables import InvalidFile
 
 MIB, GIB = 2**20, 2**30
@@ -134,11 +135,6 @@ class MemoryAllowance:
         if self._used_bytes > SKIPPED_BYTES_MAX:
             limit = format_size(SKIPPED_BYTES_MAX)
             raise LimitExceeded(f"{self._lines} take more than {limit}; delete them")
-
-
-def format_size(size_bytes: int) -> str:
-    """Return a limit in whole GiB, or else in MiB, rounded down."""
-    return f"{size_bytes // MIB} MiB" if size_bytes % GIB else f"{size_bytes // GIB} GiB"
 
 
 def check_size(path: Path, bytes_max: int, remedy: str) -> None:

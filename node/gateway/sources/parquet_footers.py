@@ -8,11 +8,11 @@ import os
 import subprocess
 import sys
 
+from common.bounded_files import format_size
 from node.gateway.sources.file_limits import (
     FOOTER_BYTES_MAX,
     FOOTER_MEMORY_BYTES_MAX,
     LimitExceeded,
-    format_size,
 )
 from node.gateway.sources.file_tables import FileHandle
 

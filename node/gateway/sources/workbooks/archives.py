@@ -10,6 +10,7 @@ from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile
 
+from common.bounded_files import format_size
 from node.gateway.sources import file_limits
 from node.gateway.sources.file_limits import (
     DEPTH_MAX,
@@ -124,7 +125,7 @@ class _Parser:
         selected: list[Element] = []
         self._take(self._root, selected, depth=1, is_finished=not chunk)
         if self._held_bytes > ELEMENT_BYTES_MAX:
-            limit = file_limits.format_size(ELEMENT_BYTES_MAX)
+            limit = format_size(ELEMENT_BYTES_MAX)
             raise LimitExceeded(f"it has a row or string of more than {limit} of XML; {USE_CSV}")
         return selected
 

@@ -7,6 +7,7 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
+from common.bounded_files import format_size
 from node.gateway.sources import file_limits
 from node.gateway.sources.file_limits import SHEET_COLUMNS_MAX, LimitExceeded
 
@@ -20,9 +21,10 @@ class TooLargeUnpacked(LimitExceeded):
     """A workbook exceeds what a file of its size may take of a `resource`, such as `memory`."""
 
     def __init__(self, allowed_bytes: int, resource: str) -> None:
+        limit = format_size(allowed_bytes - allowed_bytes % file_limits.MIB)
         super().__init__(
-            f"it is too large when unpacked (over {file_limits.format_size(allowed_bytes)} of "
-            f"{resource}); delete stray cells far from the table, or {file_limits.USE_CSV}"
+            f"it is too large when unpacked (over {limit} of {resource}); delete stray cells far "
+            f"from the table, or {file_limits.USE_CSV}"
         )
 
 
