@@ -98,19 +98,14 @@ class ExchangeIndex:
         """Index one step of a ledger's new leaves, and return whether more may remain.
 
         Raises:
+            leveldb.CorruptionError: The ledger is damaged.
             leveldb.Error: The index cannot be written.
         """
-        with self._lock, self._discarding_if_corrupt():
-            if self._store is None:
-                self._store = leveldb.DB(
-                    str(self._directory),
-                    create_if_missing=True,
-                    paranoid_checks=True,
-                    write_buffer_size=BUFFER_BYTES,
-                    lru_cache_size=BUFFER_BYTES,
-                    max_open_files=OPEN_FILES_MAX,
-                )
-            progress, genesis = _read_progress(self._store), _digest(ledger.get(GENESIS_MARK))
+        with self._lock:
+            if (progress := self._open()) is None:
+                return True
+            # An error in reading the ledger must not discard the index, or it is rebuilt forever.
+            genesis = _digest(ledger.get(GENESIS_MARK))
             if progress.leaf_count and not _is_same_history(progress, genesis, ledger):
                 self._discard()
                 return True
@@ -125,11 +120,25 @@ class ExchangeIndex:
             if last_leaf is not None:
                 keys[_PROGRESS] = msgspec.msgpack.encode((count, genesis, _digest(last_leaf)))
                 # Synced, or a power loss could drop a step and keep a later one.
-                with self._store.write_batch(sync=True) as batch:
+                with self._discarding_if_corrupt(), self._store.write_batch(sync=True) as batch:
                     for key, value in keys.items():
                         batch.put(key, value)
-            return size >= STEP_SIZE
-        return True
+            return size >= STEP_SIZE or self._store is None
+
+    def _open(self) -> _Progress | None:
+        """Open the store and return its progress, or None if it was corrupt and is discarded."""
+        with self._discarding_if_corrupt():
+            if self._store is None:
+                self._store = leveldb.DB(
+                    str(self._directory),
+                    create_if_missing=True,
+                    paranoid_checks=True,
+                    write_buffer_size=BUFFER_BYTES,
+                    lru_cache_size=BUFFER_BYTES,
+                    max_open_files=OPEN_FILES_MAX,
+                )
+            return _read_progress(self._store)
+        return None
 
     def _list_leaves(self, prefix: bytes) -> list[int]:
         keys = self._store.iterator(prefix=prefix, include_value=False, verify_checksums=True)

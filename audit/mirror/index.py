@@ -14,6 +14,7 @@ def update_exchange_index(mirror: Path, ledger: KeyValueReader) -> ExchangeIndex
 
     Raises:
         MirrorError: The index cannot be written.
+        leveldb.CorruptionError: The ledger is damaged.
     """
     index = ExchangeIndex(mirror / DIRECTORY)
     with ExitStack() as on_error:
@@ -21,6 +22,8 @@ def update_exchange_index(mirror: Path, ledger: KeyValueReader) -> ExchangeIndex
         try:
             while index.update(ledger):
                 pass
+        except leveldb.CorruptionError:
+            raise
         except leveldb.Error as error:
             remedy = f"Check the free disk space. You can delete {mirror / DIRECTORY}."
             raise MirrorError(f"the mirror's index cannot be written: {error}", remedy) from None

@@ -15,8 +15,9 @@ from audit.mirror.index import update_exchange_index
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.verify import check_proof
 from audit.sources.mirror_source import MirrorSource
+from audit.sources.spill_store import LevelDbScratchStore
 from cli.main import main
-from common import exchange_index
+from common import exchange_index, leveldb
 from common.exchange_index import DIRECTORY, ExchangeIndex
 from ledger import store_keys
 
@@ -110,6 +111,23 @@ def test_damaged_index_is_rebuilt(tmp_path: Path) -> None:
             path.write_bytes(bytes(byte ^ 1 for byte in path.read_bytes()))
         with closing(update_exchange_index(tmp_path, ledger.branch)) as index:
             assert index.find(exchange.receipt.exchange_id) == expected
+
+
+def test_damaged_ledger_is_reported_instead_of_indexed_forever(tmp_path: Path) -> None:
+    ledger, _ = build_ledger(5)
+    store_path, index_path = tmp_path / "ledger", tmp_path / DIRECTORY
+    with LevelDbScratchStore(store_path) as store:
+        store.write(ledger.branch.values)
+    with LevelDbScratchStore(store_path):
+        pass  # moves the log into a table file
+    [table] = store_path.glob("*.ldb")
+    content = table.read_bytes()
+    table.write_bytes(bytes([content[0] ^ 1]) + content[1:])
+    with LevelDbScratchStore(store_path) as store:
+        with closing(ExchangeIndex(index_path)) as index, pytest.raises(leveldb.CorruptionError):
+            index.update(store)
+        with pytest.raises(leveldb.CorruptionError):  # a sync reports the mirror as damaged
+            update_exchange_index(tmp_path, store)
 
 
 def test_mirror_is_not_scanned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
