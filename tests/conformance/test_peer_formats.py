@@ -76,6 +76,7 @@ PLAIN_ENCODINGS = {
     "web.handlers.my_data: encode(result.response)",
     "web.health.siblings: json.encode(histories)",
     "web.http.routes.consents: encode(ConsentTerms(**values))",
+    "web.http.routes.proofs: json.encode(proofs)",
     "web.http.routes.records: encode(pairs)",
 }
 """The places near peers that need not use `encode_for_peer`, cut to 90 characters."""
