@@ -48,7 +48,7 @@ async def prove_exchange(
         indexed_count = department.shared.exchange_index.count_leaves()
         if (tree_size := prover.certificate.tree_size) - indexed_count > UNINDEXED_LEAVES_MAX:
             detail = f"this node has indexed {indexed_count} of {tree_size} leaves by exchange ID"
-            raise Problem("catching-up", detail, retry_after_ms=10_000)
+            raise Problem("index-not-ready", detail, retry_after_ms=10_000)
         return prover.exchange(kind, hex_prefix, record_id=record_id, request_key=request_key)
 
     async def prove() -> ExchangeProofs:

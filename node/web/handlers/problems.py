@@ -232,6 +232,12 @@ PROBLEMS: dict[str, ErrorCode] = {
         "require `console.enabled = true`.",
         status=503,
     ),
+    "index-not-ready": Failure(
+        "This node has not indexed its exchanges yet, as after an upgrade or a restore.",
+        "Try again later, or use another node or a mirror. If the node makes no progress, its "
+        "operator finds the cause in its log.",
+        status=503,
+    ),
     "disk-unavailable": Failure(
         "The node cannot read from or write to its disk. The request had no effect.",
         "Ask the node's operator. `alarms` in GET /v1/status and the node's log identify the disk.",

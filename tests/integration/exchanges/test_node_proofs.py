@@ -72,6 +72,6 @@ def test_bystander_proves_without_a_replay(tmp_path: Path, monkeypatch: pytest.M
                 monkeypatch.setattr(exchange_proofs, "UNINDEXED_LEAVES_MAX", 3)
                 monkeypatch.setattr(ExchangeIndex, "count_leaves", lambda _: 0)
                 response = await http.get(paths[0], headers=bearer(add_token("c")))
-                assert response.json()["type"].endswith("catching-up")
+                assert response.json()["type"].endswith("index-not-ready")
 
     run(tmp_path / "nodes", scenario, others=("tax-office",), timeout_s=120)
