@@ -76,7 +76,7 @@ _SOURCES = {
     ),
     "json-register": Row(
         "Structure of a JSON register",
-        f"{registers.DEPTH_MAX} levels, {registers.JSON_CELLS_MAX:,} rows times keys, "
+        f"{registers.DEPTH_MAX} levels in a row, {registers.JSON_CELLS_MAX:,} rows times keys, "
         f"{registers.JSON_MEMBERS_MAX:,} keys in an object around the rows",
         "Convert the file to Parquet.",
     ),

@@ -40,7 +40,7 @@ SKIPPED_BYTES_MAX = 256 * MIB
 """Maximum memory for the lines above a table, for those below it, and for its skipped totals."""
 
 DEPTH_MAX = 100
-"""Maximum nesting of JSON objects, and of a workbook's XML."""
+"""Maximum nesting of objects and arrays in a JSON row, and of a workbook's XML."""
 
 JSON_CELLS_MAX = 500_000_000
 """Maximum product of rows and distinct keys. A missing key takes no space in the file."""

@@ -104,7 +104,7 @@ class JsonCursor:
         hashes: set[int] = set()
         for number, name in enumerate(self._iter_names(), 1):
             limit = file_limits.JSON_MEMBERS_MAX
-            file_limits.check_count(number, limit, "keys in one object", EXPECTED)
+            file_limits.check_count(number, limit, "keys in one object", "delete some")
             hashes.add(hash(name))
             if len(hashes) < number:
                 raise InvalidFile("an object repeats a key; give each value a key of its own")

@@ -38,7 +38,7 @@ _CONTAINERS = frozenset([dict, list])
 
 class _TooManyKeys(LimitExceeded):
     def __init__(self) -> None:
-        super().__init__(f"its rows have more than {COLUMNS_MAX} different keys; {EXPECTED}")
+        super().__init__(f"its rows have more than {COLUMNS_MAX} different keys; delete some")
 
 
 def load_json(
@@ -126,7 +126,9 @@ class _Flattener:
                 if not (type(row) is dict or (location and type(row) is list)):
                     raise InvalidFile(f"row {number} is not an object; {EXPECTED}")
                 if isinstance(row, list) or not _CONTAINERS.isdisjoint(map(type, row.values())):
-                    row = _to_object(self._flatten(row, "", [], depth=1))
+                    if _is_too_deep(row):
+                        raise TooDeep(f"row {number}")
+                    row = _to_object(self._flatten(row, "", []))
                 yield self._to_cells(number, row)
             except UnicodeError:
                 problem = f"row {number} is not Unicode; save the file as UTF-8"
@@ -156,12 +158,8 @@ class _Flattener:
         """Return the index of each column's cell. A null in place of an object is no column."""
         return {name: index for name, index in self._indexes.items() if name not in self._divided}
 
-    def _flatten(
-        self, parent: dict[str, Any] | list[Any], prefix: str, pairs: _Pairs, depth: int
-    ) -> _Pairs:
+    def _flatten(self, parent: dict[str, Any] | list[Any], prefix: str, pairs: _Pairs) -> _Pairs:
         """Append the paths and values within `parent` to `pairs`, and return those."""
-        if depth > file_limits.DEPTH_MAX:
-            raise TooDeep(f"row {self.row_count}")
         if max(len(parent), len(pairs), len(self._divided)) > self._keys_max:
             raise _TooManyKeys
         if isinstance(parent, list):
@@ -178,7 +176,7 @@ class _Flattener:
             else:
                 pairs.append((name, msgspec.json.encode(value).decode()))
             if is_divisible or name in self._required_parents:
-                self._flatten(value, f"{name}.", pairs, depth + 1)
+                self._flatten(value, f"{name}.", pairs)
         return pairs
 
     def _to_cells(self, number: int, values: dict[str, Any]) -> TextRow:
@@ -204,6 +202,20 @@ def _to_object(pairs: _Pairs) -> dict[str, Any]:
     if len(members) < len(pairs):
         raise KeyError("a key is repeated")
     return members
+
+
+def _is_too_deep(row: dict[str, Any] | list[Any]) -> bool:
+    level = [row]
+    for _ in range(file_limits.DEPTH_MAX):
+        level = [
+            value
+            for parent in level
+            for value in (parent.values() if isinstance(parent, dict) else parent)
+            if type(value) in _CONTAINERS
+        ]
+        if not level:
+            return False
+    return True
 
 
 def _is_geometry(value: dict[str, Any]) -> bool:

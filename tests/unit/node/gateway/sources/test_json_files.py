@@ -105,3 +105,21 @@ def test_object_that_does_not_divide_is_json_text(tmp_path: Path, values: list[A
 def test_path_without_an_array_is_refused(tmp_path: Path, rows: str) -> None:
     with pytest.raises(SourceDataError, match="the setting rows"):
         read(tmp_path, '{"count": 1, "items": [{"a": 1}]}', {"a": "text"}, rows=rows)
+
+
+@pytest.mark.parametrize(("start", "end"), [("[", "]"), ('{"a":', "}"), ('[{"a":', "}]")])
+def test_row_may_have_100_levels_of_any_kind(tmp_path: Path, start: str, end: str) -> None:
+    def nest(levels: int) -> str:
+        count, rest = divmod(levels - 1, len(end))
+        return f'[{{"id": "a", "v": {start * count}{"[1]" if rest else "1"}{end * count}}}]'
+
+    assert read(tmp_path, nest(100), {"id": "text"}) == (("a",),)
+    for levels in (101, 5_000, 500_000):
+        with pytest.raises(SourceDataError, match="row 1 is nested more than 100 levels"):
+            read(tmp_path, nest(levels), {"id": "text"})
+
+
+def test_too_many_keys_have_a_remedy_that_fits(tmp_path: Path) -> None:
+    content = json.dumps([{f"k{n}": 1} for n in range(1_025)])
+    with pytest.raises(SourceDataError, match=r"1024 different keys; delete some$"):
+        read(tmp_path, content, {"k0": "text"})
