@@ -16,7 +16,7 @@ from support.capped import run_capped
 from support.workbook_parts import RELATIONSHIPS, Parts, ods, ods_row, xlsx
 
 from node.gateway.sources import file_limits, parquet_footers
-from node.gateway.sources.base import SourceDataError
+from node.gateway.sources.base import SourceDataError, SourceUnavailable
 from node.gateway.sources.file_limits import GIB, MIB
 from node.gateway.sources.files import FileSource
 
@@ -253,3 +253,27 @@ def test_large_footer_within_the_limit_is_read(
     monkeypatch.setattr(parquet_footers, "HARMLESS_FOOTER_BYTES", 0)
     parquet("1 AS a")(tmp_path / "t.parquet")
     FileSource("t", path=tmp_path / "t.parquet", file_format="parquet").check_access()
+
+
+@pytest.mark.parametrize(
+    "trial", ["import os; os.kill(os.getpid(), 9)", "import missing", "import time; time.sleep(9)"]
+)
+def test_failed_trial_of_a_footer_is_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trial: str
+) -> None:
+    monkeypatch.setattr(parquet_footers, "HARMLESS_FOOTER_BYTES", 0)
+    parquet("1 AS a")(tmp_path / "t.parquet")
+    source = FileSource("t", path=tmp_path / "t.parquet", file_format="parquet")
+    with monkeypatch.context() as failing:
+        failing.setattr(parquet_footers, "_TRIAL", trial)
+        failing.setattr(parquet_footers, "TRIAL_TIMEOUT_S", 0.5)
+        with pytest.raises(SourceUnavailable, match="could not be checked"):
+            source.check_access()
+    source.check_access()
+
+
+def test_footer_that_takes_too_much_memory_is_refused(tmp_path: Path) -> None:
+    write, reason = CASES["chunks.parquet"]
+    write(tmp_path / "t.parquet")
+    with pytest.raises(SourceDataError, match=reason):
+        FileSource("t", path=tmp_path / "t.parquet", file_format="parquet").check_access()
