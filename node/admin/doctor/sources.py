@@ -64,6 +64,7 @@ def _iter_source_problems(
     """Check the sources in parallel, and yield a check for each error, timeout or missing index."""
     pending = iter(list(sources))
     results: dict[str, list[HealthCheck]] = {}
+    timeouts_s = dict.fromkeys(sources.datasets, SOURCE_TIMEOUT_S)
     deadlines_s: dict[str, float] = {}
     rounds = math.ceil(len(sources.datasets) / SOURCE_THREADS)
     common_deadline_s = time.monotonic() + SOURCE_TIMEOUT_S * rounds
@@ -73,7 +74,9 @@ def _iter_source_problems(
             deadlines_s[name] = max(common_deadline_s, time.monotonic() + SOURCE_TIMEOUT_S)
             if isinstance(source, FileSource) and source.local_file is not None:
                 with suppress(OSError):  # The check reports it.
-                    deadlines_s[name] += source.local_file.path.stat().st_size / FILE_BYTES_PER_S
+                    reading_s = source.local_file.path.stat().st_size / FILE_BYTES_PER_S
+                    timeouts_s[name] += reading_s
+                    deadlines_s[name] += reading_s
             checks: list[HealthCheck] = []
             with catch_as_failed_check("sources", checks):
                 fields = published.get(name, ())
@@ -104,7 +107,7 @@ def _iter_source_problems(
         if name in results:
             yield from results[name]
         else:
-            text = f"the source of {name} did not respond within {SOURCE_TIMEOUT_S:.0f} s"
+            text = f"the source of {name} did not respond within {timeouts_s[name]:.0f} s"
             remedy = "Check whether its backend responds to other clients. If not, restart it."
             yield HealthCheck("sources", "failed", text, remedy)
 

@@ -264,6 +264,22 @@ def test_checked_file_does_not_extend_the_timeout_of_another_source(
     assert "the source of x did not respond" in check_line(result, "sources")
 
 
+def test_timeout_of_a_file_is_reported_with_its_extension(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    released = threading.Event()
+    monkeypatch.setattr(
+        "node.admin.doctor.sources.find_source_errors", lambda *_, **__: released.wait(30) and []
+    )
+    monkeypatch.setattr("node.admin.doctor.sources.SOURCE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("node.admin.doctor.sources.FILE_BYTES_PER_S", 4)
+    (node_dir / "x.csv").write_text("a\n1\n")
+    append_config(node_dir, f'{SOURCE}kind = "csv"\npath = "x.csv"')
+    result = run_doctor(node_dir)
+    released.set()
+    assert "did not respond within 1 s" in check_line(result, "sources")
+
+
 def test_stalled_disk_is_listed_before_the_unresponsive_node(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
