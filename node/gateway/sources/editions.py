@@ -155,6 +155,11 @@ class EditionLoader[Content]:
             else:
                 raise EditionPending("is being written" if loading is None else "is being loaded")
 
+    def has_previous(self) -> bool:
+        """Return whether requests can be served while a load runs. Raises OSError."""
+        with self._lock:
+            return self._get_previous(read_version(self._path)) is not None
+
     def drop(self) -> None:
         """Forget the loaded edition. This takes no lock, whose holder may wait for a disk."""
         self._edition = None

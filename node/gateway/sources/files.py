@@ -15,7 +15,7 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -103,6 +103,8 @@ from node.system.threads import start_daemon_thread
 
 FIELD_SETS_MAX = 16
 """For how many sets of fields an edition's findings are cached. A dataset has one."""
+
+_INDEX_POLL_S = 1.0
 
 log = structlog.get_logger("concordat")
 
@@ -710,7 +712,10 @@ class FileSource(Source):
         return loader
 
     def _load(self) -> _OpenFile:
-        """Read the file, and prepare it for the datasets that use it, so that no request waits."""
+        """Read the file, and prepare it for the datasets that use it, so that no request waits.
+
+        It is held back for its indexes only as long as the previous edition is served.
+        """
         try:
             table, database = self._read_table()
             file = _OpenFile(
@@ -723,7 +728,10 @@ class FileSource(Source):
         loader = self._get_loader()
         for source in _SOURCES.copy():
             if source._loader is loader and (building := source._start_indexing(file)):
-                building.result()
+                with suppress(Exception):  # Requests report what is wrong.
+                    source._examine(file, source._published)
+                while not building.done() and loader.has_previous():
+                    wait([building], _INDEX_POLL_S)
         return file
 
     def _read_table(self) -> tuple[FileTable, duckdb.DuckDBPyConnection]:

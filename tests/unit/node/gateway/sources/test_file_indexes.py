@@ -20,6 +20,7 @@ from support.file_registers import (
 from contracts.catalogue import Query, SourceField, parse_query
 from node.gateway.sources import file_indexes
 from node.gateway.sources.base import Source
+from node.gateway.sources.files import FileSource
 
 ROWS = 300
 ROWS_READ_MAX = 20
@@ -93,6 +94,9 @@ def open_indexed(path: Path, fields: tuple[SourceField, ...], **settings: Any) -
     source = open_file(path, **settings)
     source.prepare(fields)
     source.check_access()
+    assert isinstance(source, FileSource)
+    for building in source._indexes.values():
+        building.result()
     return source
 
 
@@ -247,3 +251,17 @@ def test_type_of_a_column_is_determined_once(tmp_path: Path, statements: list[St
         with pytest.raises(Exception, match="without leading zeros"):
             source.check_query(parse({"meter": "01001"}, PERSONAL), timeout_s=30)
     assert len(statements) == 1
+
+
+def test_first_edition_is_served_before_it_is_indexed(
+    tmp_path: Path, statements: list[Statement], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_end = threading.Event()
+    monkeypatch.setattr(file_indexes, "build_index", lambda *_: may_end.wait() and None)
+    source = open_file(write_file(tmp_path / "t.csv", list_persons()))
+    query = parse({"meter": "1001"}, PERSONAL)
+    try:
+        source.check_query(query, timeout_s=5)
+        assert read_outcome(source, [TOWN], query) == (("B",),)
+    finally:
+        may_end.set()
