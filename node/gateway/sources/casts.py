@@ -30,7 +30,13 @@ from node.gateway.sources.coercion import (
 )
 from node.gateway.sources.file_filters import INTEGER_TYPES, NUMBER_TYPES, build_code_test
 from node.gateway.sources.file_tables import quote_literal
-from node.gateway.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
+from node.gateway.sources.locale_formats import (
+    GROUPED,
+    ISO_8601,
+    PATTERNS,
+    Notation,
+    describe_grouped_digits,
+)
 from node.gateway.sources.parquet_files import PRINTED_TYPES
 from node.gateway.sources.snapshots import SnapshotColumn
 
@@ -305,6 +311,9 @@ def _to_integer(raw: str, notation: Notation | None, *, may_be_rounded: bool = F
     other = _let("n", _parse_number(raw, notation), whole)
     if may_be_rounded:
         other = f"if({_is_rounded(raw)}, NULL, {other})"
+    if notation:
+        is_grouped = f"regexp_full_match({raw}, {quote_literal(describe_grouped_digits(notation))})"
+        other = f"if({is_grouped}, TRY_CAST({_to_plain(raw, notation)} AS BIGINT), {other})"
     usual = f"TRY_CAST({raw} AS BIGINT)"
     return f"if({usual}::VARCHAR = {raw}, {usual}, {other})"
 
@@ -319,7 +328,16 @@ def _to_decimal(raw: str, notation: Notation | None) -> str:
     other = _let(
         "n", _parse_number(raw, notation), f"if({longest} > {DECIMAL_DIGITS_MAX}, NULL, n)"
     )
+    if notation:
+        grouped = quote_literal(rf"{describe_grouped_digits(notation)}({point}\d{{1,38}})?")
+        other = f"if(regexp_full_match({raw}, {grouped}), {_to_plain(raw, notation)}, {other})"
     return f"if(regexp_full_match({raw}, '{usual}'), {value}, {other})"
+
+
+def _to_plain(number: str, notation: Notation) -> str:
+    """Translate `locale_formats.to_plain` for a number that matches its notation."""
+    point = "," if notation == "comma" else "."
+    return f"replace(regexp_replace({number}, '[^-+0-9eE{point}]', '', 'g'), ',', '.')"
 
 
 def _parse_number(raw: str, notation: Notation | None) -> str:
@@ -327,8 +345,7 @@ def _parse_number(raw: str, notation: Notation | None) -> str:
     if notation is None:
         plain = f"if(regexp_full_match(s, '{GROUPED}'), NULL, s)"
     else:
-        point = "," if notation == "comma" else "."
-        digits = f"replace(regexp_replace(s, '[^-+0-9eE{point}]', '', 'g'), ',', '.')"
+        digits = _to_plain("s", notation)
         plain = f"if(regexp_full_match(s, {quote_literal(PATTERNS[notation])}), {digits}, NULL)"
     plain = f"if(regexp_matches(s, '{LEADING_ZERO_PATTERN}'), NULL, {plain})"
     plain = _let("s", _strip(raw), plain)

@@ -84,6 +84,11 @@ def check_unambiguous(field: SourceField, cell: str) -> None:
         raise AmbiguousNotation(f"{remedy} in the source's configuration")
 
 
+def describe_grouped_digits(notation: Notation) -> str:
+    """Return a pattern for a whole number of 4 to 18 digits with thousands separators."""
+    return f"-?{_LEAD}([{',' if notation == 'point' else '.'}{_BLANKS}][0-9]{{3}}){{1,5}}"
+
+
 def describe_spoiled_codes(width: int) -> str:
     """Return a pattern for what spreadsheets make of codes with at least this many digits."""
     too_short = f"|[0-9]{{1,{width - 1}}}" if width > 1 else ""

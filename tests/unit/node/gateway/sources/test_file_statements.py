@@ -10,7 +10,7 @@ from support.file_registers import open_file, read_outcome, record_statements, w
 from support.write_load import wait_for
 
 from contracts.catalogue import Query, SourceField, parse_query
-from node.gateway.sources import file_statements, files
+from node.gateway.sources import casts, file_statements, files
 
 ROWS = 1_500
 TOWN, ROOMS = SourceField("town", "text"), SourceField("rooms", "integer")
@@ -78,3 +78,19 @@ def test_search_tests_for_irregular_cells_only_if_there_are_any(
         return last.sql.count("IS NOT NULL")
 
     wait_for(lambda: count_tests() == 1, "the result of the test")
+
+
+@pytest.mark.parametrize(("sign", "group"), [",.", ".,", ", ", ".’"])
+def test_numbers_with_thousands_separators_are_not_taken_apart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sign: str, group: str
+) -> None:
+    monkeypatch.setattr(casts, "_parse_number", lambda raw, _: f"error({raw})::VARCHAR")
+    cells = "1_000;15", "-12_345_678;50", "999;5", "1_000"
+    rows = [
+        {"rent": each.replace("_", group).replace(";", sign), "rooms": f"1{group}00{n}"}
+        for n, each in enumerate(cells)
+    ]
+    source = open_file(write_file(tmp_path / "t.csv", rows), decimal_sign=sign)
+    query = replace(search({"rent": {"<": "2000"}}, 9), published=(RENT, ROOMS))
+    expected = ("-12345678.50", 1001), ("999.5", 1002), ("1000", 1003), ("1000.15", 1000)
+    assert read_outcome(source, [RENT, ROOMS], query) == expected
