@@ -1,8 +1,8 @@
 """`concordat dataset add`: publish a file or a database's table, on the node's machine."""
 
 import secrets
-from collections.abc import Callable, Collection, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, get_args
@@ -28,6 +28,7 @@ from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
+    FIELDS_MAX,
     RETENTION_DEFAULT_MS,
     RETENTION_MAX_MS,
     FieldType,
@@ -185,7 +186,7 @@ def dataset_add(
         return chosen
 
     published = None
-    with output.previewing(), ExitStack() as stack:
+    with output.previewing(), _selection_errors(), ExitStack() as stack:
         is_table = isinstance(source, str) or "table" in settings or is_sqlite(source)
         try:
             if isinstance(source, str) or is_table:
@@ -200,17 +201,24 @@ def dataset_add(
                         terms["types"],
                     )
                 )
+                plan = _select_columns(plan, terms["fields"])
             else:
                 settings["dataset"] = choose_new_name(source.stem)
-                plan = plan_source(source, config, settings, prompter, types=terms["types"])
+                plan = plan_source(
+                    source,
+                    config,
+                    settings,
+                    prompter,
+                    types=terms["types"],
+                    selected=terms["fields"],
+                )
         except _AlreadyPublished as found:
             published = fetch_offer(client, found.entry["name"])
             removed = [field["name"] for field in found.entry["removed_fields"]]
             settings |= {"table": found.title} if is_table else {}
-            has_field_list = bool(terms["fields"])
             plan = stack.enter_context(
                 plan_revision(
-                    source, config, settings, published, removed, has_field_list=has_field_list
+                    source, config, settings, published, removed, selected=terms["fields"]
                 )
             )
             terms = complete_terms(terms, plan, published)
@@ -358,6 +366,29 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
     """Return the `classification` or the `sharing` class from its option or an answer."""
     choices = SHARING_CLASSES if key == "sharing" else CLASSIFICATIONS
     return terms[key] or prompter.choose(key.capitalize(), f"--{key}", choices)
+
+
+@contextmanager
+def _selection_errors() -> Iterator[None]:
+    from node.gateway.drafting.datasets import InvalidSelection  # imports DuckDB
+
+    try:
+        yield
+    except InvalidSelection as error:
+        remedy = "Name each column to publish with --field, by its heading."
+        raise CommandError(str(error), remedy) from None
+
+
+def _select_columns(plan: TableSourcePlan, selected: Collection[str]) -> TableSourcePlan:
+    """Draft a table again if it is too wide for its preview to have covered every column."""
+    from cli.file_source import command_errors, draft_plan  # imports DuckDB
+
+    with command_errors():
+        if len(plan.source.describe()) <= FIELDS_MAX:
+            return plan
+        return draft_plan(
+            plan.config, plan.settings, plan.source, password=plan.password, selected=selected
+        )
 
 
 def _complete_offer(

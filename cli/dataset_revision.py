@@ -39,7 +39,7 @@ def plan_revision(
     published: dict[str, Any],
     removed: Collection[str],
     *,
-    has_field_list: bool,
+    selected: Collection[str],
 ) -> Iterator[TableSourcePlan]:
     """Draft the published fields whose columns still exist, and the source's other columns.
 
@@ -47,7 +47,7 @@ def plan_revision(
         given: The settings that options have given.
         published: The dataset, as a body of `PUT /v1/datasets/{name}`.
         removed: The names of its removed fields.
-        has_field_list: Whether --field says which fields to keep.
+        selected: The fields to keep, if --field names any.
 
     Raises:
         CommandError: The dataset has another source or other settings, it cannot be read, or a
@@ -61,7 +61,8 @@ def plan_revision(
     ):
         [(_, source)] = sources
         with show_steps("reading the source") as report:
-            draft = infer_draft(source, name, settings.get("columns", {}), removed, report)
+            columns = settings.get("columns", {})
+            draft = infer_draft(source, name, columns, removed, report, selected=selected or None)
             known = [SourceField(each["name"], each["type"]) for each in published["fields"]]
             mismatches = source.sample(known)
         lost = {field for field, mismatch in mismatches.items() if mismatch.is_missing}
@@ -74,7 +75,7 @@ def plan_revision(
         if not fields:
             raise CommandError("the source has none of the published columns", "Restore them.")
         others = [each["name"] for each in draft.offer["fields"] if each["name"] not in fields]
-        if lost and others and not has_field_list:  # a removal cannot be undone
+        if lost and others and not selected:  # a removal cannot be undone
             raise CommandError(
                 f"the source has no column for {', '.join(sorted(lost))}, which may have been "
                 f"renamed: it has the unpublished columns {', '.join(others)}",

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,7 +22,7 @@ from contracts.catalogue import FieldType, Query, SourceField
 from node.config import Config, default_config_path
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
-from node.gateway.drafting.datasets import DatasetDraft, infer_draft
+from node.gateway.drafting.datasets import DatasetDraft, infer_draft, resolve_field_name
 from node.gateway.drafting.file_settings import ParsedFile, suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.progress import Report, ignore_step
@@ -198,8 +198,7 @@ class TableSourcePlan(SourcePlan):
 
     def resolve_field_name(self, text: str) -> str:
         """Return the name of the field with this name or column heading, or else `text`."""
-        names = {heading.strip(): name for name, heading in self.draft.headings.items()}
-        return text if text in self.draft.headings else names.get(text.strip(), text)
+        return resolve_field_name(self.draft.headings, text)
 
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read every row, and return the first error of each field that has one."""
@@ -244,21 +243,24 @@ def plan_source(
     *,
     show: bool = True,
     types: Sequence[str] = (),
+    selected: Collection[str] | None = None,
 ) -> TableSourcePlan:
     """Suggest the settings of a file and preview it, until the user accepts. Nothing is written.
 
     Args:
         given: The dataset's name under `dataset`, and the settings that options have given.
         types: As for `print_preview`.
+        selected: As for `infer_draft`.
 
     Raises:
+        InvalidSelection: See `infer_draft`.
         CommandError: The file cannot be read or a setting is ambiguous, and nobody can be asked.
     """
     given = {**given, "path": locate_file(file, config), **ask_if_empty(given, prompter)}
     parsed = ParsedFile()
     while True:
         try:
-            plan = _suggest(config, given, parsed, show=show, types=types)
+            plan = _suggest(config, given, parsed, show=show, types=types, selected=selected)
         except AmbiguousSetting as error:
             question = f"The file fits several values of {error.setting}. Which is right?"
             given[error.setting] = prompter.choose(
@@ -304,12 +306,20 @@ def _ask_for_declaration(error: DeclarationRequired, prompter: Prompter) -> Mapp
 
 
 def _suggest(
-    config: Config, given: dict[str, Any], parsed: ParsedFile, *, show: bool, types: Sequence[str]
+    config: Config,
+    given: dict[str, Any],
+    parsed: ParsedFile,
+    *,
+    show: bool,
+    types: Sequence[str],
+    selected: Collection[str] | None,
 ) -> TableSourcePlan:
     with command_errors():
         with show_steps("reading the file") as report:
-            settings, source, skipped = suggest_settings(given, config.base, parsed, report)
-            plan = draft_plan(config, settings, source, report=report)
+            settings, source, skipped = suggest_settings(
+                given, config.base, parsed, report, selected=selected
+            )
+            plan = draft_plan(config, settings, source, report=report, selected=selected)
             fields = [SourceField(f["name"], f["type"]) for f in plan.draft.offer["fields"]]
             settings |= source.list_unrecorded_settings(fields)
         if show:
@@ -324,9 +334,12 @@ def draft_plan(
     *,
     password: bytes = b"",
     report: Report = ignore_step,
+    selected: Collection[str] | None = None,
 ) -> TableSourcePlan:
-    """Draft the dataset of a source. Raises SourceDataError or SourceUnavailable."""
-    draft = infer_draft(source, settings["dataset"], settings.get("columns", {}), report=report)
+    """Draft the dataset of a source. Raises like `infer_draft`."""
+    draft = infer_draft(
+        source, settings["dataset"], settings.get("columns", {}), report=report, selected=selected
+    )
     if not draft.offer["fields"]:
         reasons = draft.left_out or ["it names no columns; publish it while it has a row"]
         raise SourceDataError("\n  ".join(["no column can be published:", *reasons]))

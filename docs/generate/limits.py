@@ -93,7 +93,9 @@ _SOURCES = {
         "Write larger row groups, or split the file.",
     ),
     "table-columns": Row(
-        "Columns of a database table", f"{FIELDS_MAX} fields", "The others are not published."
+        "Fields of a dataset from a file or table",
+        f"{FIELDS_MAX}",
+        "`dataset add` stops. Choose the columns with `--field`. Other drafts take the first.",
     ),
     "result": Row(
         "Result of a query",

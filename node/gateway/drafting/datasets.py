@@ -33,6 +33,8 @@ from node.gateway.sources.samples import read_sample
 SAMPLING_BUDGET_S = 10.0
 """Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
 
+_FIELDS_LIMIT = f"a dataset has at most {FIELDS_MAX} fields"
+
 _TYPE_HINTS: tuple[tuple[str, FieldType], ...] = (
     ("bool", "boolean"),
     ("datetime", "timestamp"),
@@ -45,6 +47,10 @@ _TYPE_HINTS: tuple[tuple[str, FieldType], ...] = (
     ("double", "decimal"),
 )
 """The likely field type of a column, by the prefix of its declared type."""
+
+
+class InvalidSelection(Exception):
+    """A source has more columns than a dataset can have, and the selection does not resolve it."""
 
 
 class DatasetDraft(NamedTuple):
@@ -83,18 +89,24 @@ def infer_draft(
     columns: Mapping[str, str],
     removed: Collection[str] = (),
     report: Report = ignore_step,
+    *,
+    selected: Collection[str] | None = None,
 ) -> DatasetDraft:
     """Draft a dataset description from a source. This call blocks.
 
     Args:
         columns: The configured column names, by field name.
         removed: The names of the dataset's removed fields, whose columns are left out.
+        selected: Which columns to draft if there are more than `FIELDS_MAX`, by field name or
+            heading. With None, the first are drafted.
 
     Raises:
+        InvalidSelection: It is needed, and is empty, too long or names no column.
         SourceUnavailable: The source is down or timed out.
         SourceDataError: The source does not match its configuration.
     """
     candidates, left_out = _name_columns(source.describe(), columns, removed)
+    candidates = _select(candidates, selected)
     examples = _find_file_examples(source, candidates, report)
     deadline_s = time.monotonic() + SAMPLING_BUDGET_S  # A large file has taken longer by now.
     sampled_types = ("integer",) if isinstance(source, FileSource) else ("integer", None)
@@ -104,8 +116,9 @@ def infer_draft(
     for candidate in candidates:
         column = candidate.column
         if len(types) == FIELDS_MAX:
-            kind, reason = None, f"a dataset has at most {FIELDS_MAX} fields"
-        elif isinstance(source, FileSource) and column.native == "VARCHAR":
+            left_out.append(f"{column.name} and any after it: {_FIELDS_LIMIT}")
+            break
+        if isinstance(source, FileSource) and column.native == "VARCHAR":
             kind = column.type or _infer_file_type(
                 candidate, examples[candidate.key], source.notations
             )
@@ -150,6 +163,12 @@ def infer_draft(
     return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)), headings)
 
 
+def resolve_field_name(headings: Mapping[str, str], text: str) -> str:
+    """Return the name of the field with this name or column heading, or else `text`."""
+    names = {heading.strip(): name for name, heading in headings.items()}
+    return text if text in headings else names.get(text.strip(), text)
+
+
 def name_fields(described: Sequence[Column]) -> dict[str, Column]:
     """Return the columns by the field names that a draft gives them."""
     return {each.name: each.column for each in _name_columns(described, {})[0]}
@@ -159,6 +178,24 @@ def map_columns(described: Sequence[Column]) -> dict[str, str]:
     """Return the setting `columns` with which a source finds the fields of `name_fields`."""
     candidates, _ = _name_columns(described, {})
     return {each.name: each.column.name for each in candidates if each.needs_mapping}
+
+
+def check_selection(described: Sequence[Column], selected: Collection[str] | None) -> None:
+    """Raise the InvalidSelection that `infer_draft` would, without reading a row."""
+    _select(_name_columns(described, {})[0], selected)
+
+
+def _select(candidates: list[_Candidate], selected: Collection[str] | None) -> list[_Candidate]:
+    if selected is None or len(candidates) <= FIELDS_MAX:
+        return candidates
+    headings = {each.name: each.column.name for each in candidates}
+    names = {resolve_field_name(headings, text) for text in selected}
+    if not 0 < len(names) <= FIELDS_MAX:
+        raise InvalidSelection(f"the source has {len(candidates)} columns, but {_FIELDS_LIMIT}")
+    if unknown := names - headings.keys():
+        known = f"{candidates[0].name} to {candidates[-1].name}"
+        raise InvalidSelection(f"there is no field {min(unknown)!r} among {known}")
+    return [each for each in candidates if each.name in names]
 
 
 def _find_file_examples(

@@ -6,7 +6,7 @@ total: where the file leaves that open, it stops and lists the settings that dec
 
 import json
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain, islice
@@ -18,7 +18,7 @@ from contracts.catalogue import FieldType
 from node.errors import ConfigInvalid
 from node.gateway.drafting import layouts, totals
 from node.gateway.drafting.column_scans import Example, find_examples, find_sum_lines
-from node.gateway.drafting.datasets import map_columns, name_fields
+from node.gateway.drafting.datasets import check_selection, map_columns, name_fields
 from node.gateway.drafting.field_types import PLACEHOLDERS, find_notations, infer_type
 from node.gateway.drafting.json_rows import find_row_paths
 from node.gateway.drafting.layouts import FileEnds, TableOutline
@@ -90,6 +90,8 @@ def suggest_settings(
     base: Path,
     parsed: ParsedFile | None = None,
     report: Report = ignore_step,
+    *,
+    selected: Collection[str] | None = None,
 ) -> FileProposal:
     """Complete the settings of a file source. This call blocks.
 
@@ -97,8 +99,10 @@ def suggest_settings(
         given: At least `dataset` and `path`. Empty `column_names` state that the file has its own.
         base: The directory against which `path` is resolved.
         parsed: The same object for all calls about one file.
+        selected: As for `infer_draft`. All columns are scanned, because any may reveal a total.
 
     Raises:
+        InvalidSelection: See `infer_draft`.
         AmbiguousSetting: Call again with that setting.
         DeclarationRequired: Call again with the settings of one of its choices.
         SourceDataError, SourceUnavailable, OSError: The file cannot be read with these settings.
@@ -124,6 +128,7 @@ def suggest_settings(
     if outline is not None and settings.get("totals") != "keep":
         totals.check_labels_near_ends(outline, skips_totals="totals" in settings)
     unmapped = parsed.source = create_source(settings, base)
+    check_selection(unmapped.describe(), selected)
     fields = name_fields(unmapped.describe())
     columns = _scan_columns(unmapped, fields, settings.get("null_values", ()), report)
     settings["columns"] = map_columns(unmapped.describe())
