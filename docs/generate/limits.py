@@ -76,7 +76,7 @@ _SOURCES = {
     ),
     "json-register": Row(
         "Structure of a JSON register",
-        f"{registers.DEPTH_MAX} levels, {registers.JSON_CELLS_MAX:,} rows times keys, "
+        f"{registers.DEPTH_MAX} levels in a row, {registers.JSON_CELLS_MAX:,} rows times keys, "
         f"{registers.JSON_MEMBERS_MAX:,} keys in an object around the rows",
         "Convert the file to Parquet.",
     ),
@@ -93,7 +93,9 @@ _SOURCES = {
         "Write larger row groups, or split the file.",
     ),
     "table-columns": Row(
-        "Columns of a database table", f"{FIELDS_MAX} fields", "The others are not published."
+        "Fields of a dataset from a file or table",
+        f"{FIELDS_MAX}",
+        "`dataset add` stops. Choose the columns with `--field`. Other drafts take the first.",
     ),
     "result": Row(
         "Result of a query",
