@@ -51,6 +51,7 @@ def plan_table(
     password_file: BinaryIO | None,
     choose_name: Callable[[str], str],
     types: Sequence[str] = (),
+    selected: Sequence[str] = (),
 ) -> Iterator[TableSourcePlan]:
     """Preview a table, and stay connected inside the context. Raises CommandError."""
     with ExitStack() as stack, command_errors(_REMEDY):
@@ -90,7 +91,7 @@ def plan_table(
             error_console.print(f"{warning}; correct it if it is outdated", markup=False)
         check_name_is_free(config.sources, name, settings)
         source = stack.enter_context(closing(_create_source(settings, password, config)))
-        plan = draft_plan(config, settings, source, password=password)
+        plan = draft_plan(config, settings, source, password=password, selected=selected)
         print_preview(plan, types=types)
         yield plan
 

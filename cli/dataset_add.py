@@ -28,7 +28,6 @@ from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
-    FIELDS_MAX,
     RETENTION_DEFAULT_MS,
     RETENTION_MAX_MS,
     FieldType,
@@ -199,9 +198,9 @@ def dataset_add(
                         password_file,
                         choose_new_name,
                         terms["types"],
+                        terms["fields"],
                     )
                 )
-                plan = _select_columns(plan, terms["fields"])
             else:
                 settings["dataset"] = choose_new_name(source.stem)
                 plan = plan_source(
@@ -377,18 +376,6 @@ def _selection_errors() -> Iterator[None]:
     except InvalidSelection as error:
         remedy = "Name each column to publish with --field, by its heading."
         raise CommandError(str(error), remedy) from None
-
-
-def _select_columns(plan: TableSourcePlan, selected: Collection[str]) -> TableSourcePlan:
-    """Draft a table again if it is too wide for its preview to have covered every column."""
-    from cli.file_source import command_errors, draft_plan  # imports DuckDB
-
-    with command_errors():
-        if len(plan.source.describe()) <= FIELDS_MAX:
-            return plan
-        return draft_plan(
-            plan.config, plan.settings, plan.source, password=plan.password, selected=selected
-        )
 
 
 def _complete_offer(
