@@ -4,18 +4,15 @@ A grant's text is cached under everything that it is built from. So nothing has 
 and a search always reflects the snapshot that it reads. Callers check who may see a grant.
 """
 
-import sys
-import threading
 from collections.abc import Hashable
 from functools import cache, cached_property
 from hashlib import sha256
-
-from cachetools import FIFOCache, cached
 
 from contracts.catalogue import get_dataset
 from contracts.grants import Grant
 from contracts.vocabularies import get_current_terms
 from node.replication.storage.ledger_view import LedgerView
+from node.system.scan_cache import cache_for_scans
 from node.web.console.cells import CellBuilder
 from node.web.console.page_context import PageContext
 
@@ -34,7 +31,7 @@ class GrantSearch:
         self._view = view
         self._cells = cells
         self._identify_dataset = cache(self._read_dataset_key)
-        self._words = query.casefold().split()
+        self._words = [each.encode() for each in query.casefold().split()]
 
     def matches(self, grant: Grant) -> bool:
         """Return whether each word occurs in a grant's text. Blocks."""
@@ -68,13 +65,14 @@ class GrantSearch:
         )
 
 
-@cached(
-    FIFOCache(TEXT_CACHE_BYTES, getsizeof=lambda text: 2 * sys.getsizeof(text) + _ENTRY_BYTES),
+@cache_for_scans(
+    TEXT_CACHE_BYTES,
+    size_of=lambda text: 2 * len(text) + _ENTRY_BYTES,
     key=lambda key, _cells, _grant: key,
-    lock=threading.Lock(),
 )
-def _describe(_key: Hashable, cells: CellBuilder, grant: Grant) -> str:
+def _describe(_key: Hashable, cells: CellBuilder, grant: Grant) -> bytes:
+    """Return a grant's distinct words in UTF-8, folded."""
     request = grant.request
     texts = [str(cell.value) for cell in cells.identify_grant(grant)]
     texts += [grant.grant_id.hex(), grant.reason, request.legal_reference, *request.fields]
-    return " ".join(texts).casefold()
+    return " ".join(set(" ".join(texts).casefold().split())).encode()

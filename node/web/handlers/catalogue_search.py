@@ -9,17 +9,15 @@ nothing has to be invalidated, and a search always reflects the snapshot that it
 
 import re
 import sys
-import threading
 import unicodedata
 from functools import cache
 from typing import NamedTuple
-
-from cachetools import FIFOCache, cached
 
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Description, Field
 from contracts.consortium import get_member
 from ledger.translations import Translations
 from node.replication.storage.ledger_view import LedgerView
+from node.system.scan_cache import cache_for_scans
 
 QUERY_LENGTH_MAX = 100
 """Maximum length of a search, in characters."""
@@ -106,10 +104,10 @@ class DatasetSearch:
         return frozenset([term for term in self._terms if term.search(folded)])
 
 
-@cached(
-    FIFOCache(WORDS_CACHE_BYTES, getsizeof=lambda words: sys.getsizeof(words) + _ENTRY_BYTES),
+@cache_for_scans(
+    WORDS_CACHE_BYTES,
+    size_of=lambda words: sys.getsizeof(words) + _ENTRY_BYTES,
     key=lambda _, dataset: (dataset.offer.name, dataset.document),
-    lock=threading.Lock(),
 )
 def _load_words(view: LedgerView, dataset: Dataset) -> str:
     """Return the distinct words in all texts of a dataset, folded."""

@@ -4,12 +4,9 @@ The changes are derived from the ledger on each request, so every node of a depa
 same ones, and none is lost while a node is down.
 """
 
-import threading
 from collections.abc import Iterator
 from functools import cache, partial
 from typing import NamedTuple
-
-from cachetools import FIFOCache, cached
 
 from common.i18n import N_
 from contracts.catalogue import DatasetVersion, DatasetWithdraw, get_dataset
@@ -17,6 +14,7 @@ from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
+from node.system.scan_cache import cache_for_scans
 from node.web.console.grant_cache import RECENT_MS, GrantCache
 from node.web.console.views.dataset_changes import (
     DatasetChange,
@@ -178,10 +176,10 @@ class _History(NamedTuple):
     filter_changes: tuple[AccessChange, ...]
 
 
-@cached(
-    FIFOCache(HISTORY_ITEMS_MAX, getsizeof=lambda history: 1 + sum(map(len, history))),
+@cache_for_scans(
+    HISTORY_ITEMS_MAX,
+    size_of=lambda history: 1 + sum(map(len, history)),
     key=lambda _, grant, document: (grant.events, grant.decided, document),
-    lock=threading.Lock(),
 )
 def _read_history(view: LedgerView, grant: Grant, _document: bytes | None) -> _History:
     """Read a grant's records. They are cached under the hash of their list, so never stale.
