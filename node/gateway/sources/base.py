@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from functools import partial
 from itertools import chain
+from operator import call
 from typing import Any, Protocol
 
 from common.identifiers import BLANKS, NumberFormat
@@ -83,6 +84,15 @@ FIRST_PAGE_ROWS, PAGE_ROWS_MAX = 16, 1_000
 
 PAGE_BYTES = 1024 * 1024
 """Target size of a page in memory, estimated from the rows of the previous page."""
+
+CACHED_VALUES_MAX, CACHED_LENGTH_MAX = 100_000, 40
+"""How many converted values a read caches, and the length of the longest.
+
+Its columns get equal shares. Once a share is full, each further value is converted every time.
+"""
+
+_CACHED_TYPES = ("integer", "decimal", "date")
+"""The field types whose values are costly to convert, and tend to repeat."""
 
 _NARROW_QUERY = "narrow the query, or request an export"
 
@@ -812,6 +822,7 @@ def convert_and_filter(
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
+    converters = _list_converters(columns, notations)
     yielded, number = 0, -1
     invalid: tuple[CoercionError, int, Sequence[object]] | None = None
     for number, values in enumerate(raw):
@@ -824,10 +835,7 @@ def convert_and_filter(
         try:
             if not is_named(values):
                 continue
-            converted = [
-                notations.convert(field, value)
-                for field, value in zip(columns, values, strict=False)
-            ]
+            converted = list(map(call, converters, values, strict=False))
             for index, previous in is_aware_by_column.items():
                 is_aware_by_column[index] = _check_time_zone(
                     columns[index], converted[index], previous
@@ -842,7 +850,7 @@ def convert_and_filter(
             converted = list(
                 map(partial(_convert_or_none, notations), columns, values, strict=False)
             )
-        if not all(matches(converted[index]) for index, matches in matchers):
+        if matchers and not all(matches(converted[index]) for index, matches in matchers):
             continue
         yielded += 1
         yield tuple(converted[: len(fields)])
@@ -920,6 +928,35 @@ def _build_naming_test(
         )
 
     return is_named
+
+
+def _list_converters(
+    fields: Sequence[SourceField], notations: Notations
+) -> list[Callable[[object], Value]]:
+    """Return `Notations.convert` for each field. The caches last as long as the result."""
+    cached = sum(field.type in _CACHED_TYPES for field in fields)
+
+    def build(field: SourceField) -> Callable[[object], Value]:
+        convert = partial(notations.convert, field)
+        is_cached = field.type in _CACHED_TYPES
+        return _cache_values(convert, CACHED_VALUES_MAX // cached) if is_cached else convert
+
+    return list(map(build, fields))
+
+
+def _cache_values(convert: Callable[[object], Value], count_max: int) -> Callable[[object], Value]:
+    values: dict[tuple[type, str], Value] = {}
+
+    def convert_once(raw: object) -> Value:
+        key = type(raw), str(raw)  # Equal values may differ, as the decimals 1.0 and 1.00 do.
+        if key in values:
+            return values[key]
+        value = convert(raw)
+        if len(values) < count_max and len(key[1]) <= CACHED_LENGTH_MAX:
+            values[key] = value
+        return value
+
+    return convert_once
 
 
 def _convert_or_none(notations: Notations, field: SourceField, raw: object) -> Value:

@@ -369,9 +369,13 @@ class SqlSource(Source):
         has_shape = sql_statements.build_shape_test(self._dialect, clause.c[name], kind, shapes)
         skipped = 0
         if has_shape is not None:
-            count = sqlalchemy.select(sqlalchemy.func.count()).select_from(clause).where(has_shape)
-            with self._scan(table, count) as rows:
-                [(skipped,)] = rows
+            count, cell = sqlalchemy.func.count, clause.c[name]
+            counts = sqlalchemy.select(count(sqlalchemy.case((has_shape, cell))), count(cell))
+            with self._scan(table, counts) as rows:
+                [(skipped, filled)] = rows
+            if skipped == filled:
+                yield ColumnScan(skipped, ())
+                return
             select = select.where(sqlalchemy.not_(has_shape))
         with self._scan(table, select, limit) as rows:
             corrected = sql_columns.correct_values(rows, self._dialect, [kind])

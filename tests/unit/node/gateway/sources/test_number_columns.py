@@ -7,6 +7,7 @@ from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -268,3 +269,15 @@ def test_local_number_that_has_lost_its_zeros_fails_its_lookup(
         source.scan_identifiers(PLATE)
         with pytest.raises(SourceDataError, match="resembles"):
             look_up(source, PLATE, "02005")
+
+
+@pytest.mark.parametrize(("odd", "statements"), [([], 1), (["unknown"], 2)])
+def test_table_is_scanned_again_only_if_a_cell_has_another_shape(
+    tmp_path: Path, odd: list[str], statements: int
+) -> None:
+    with (
+        store(f"sqlite:///{tmp_path}/people", "text", ["1", None, *odd, "2"]) as source,
+        patch.object(SqlSource, "_scan", autospec=True, side_effect=SqlSource._scan) as spy,
+        source.scan_column(BSN, ["[0-9]"]) as found,
+    ):
+        assert (found.skipped, list(found.cells), spy.call_count) == (2, odd, statements)
