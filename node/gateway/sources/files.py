@@ -400,6 +400,8 @@ class FileSource(Source):
             self._check_edition(file, (), *self.list_sample_queries(fields, 1))
         # A sample shows what is wrong with a whole column, such as its absence or its type.
         options.setdefault("timeout_s", SCAN_TIMEOUT_S)
+        if findings.has_valid_cells:
+            options["rows"] = 1  # The examination has converted all of them.
         mismatches = super().sample(fields, **options)
         for name, report in findings.reports.items():
             if report.mismatch:

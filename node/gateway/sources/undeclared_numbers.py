@@ -142,6 +142,9 @@ def is_number(number_format: NumberFormat, text: str) -> bool:
 def _classify(number_format: NumberFormat, texts: Sequence[str]) -> Content:
     if not texts:
         return "unknown"
+    half = set(texts[len(texts) // 2 :])  # Any majority includes one of these.
+    if not any(is_number(number_format, t) or find_numbers(number_format, t) for t in half):
+        return "other"
     is_complete = partial(number_format.parse, pad=False)
     single = [text for text in texts if is_number(number_format, text)]
     is_lookalike = 2 * len(single) > len(texts) and any(map(is_complete, single))

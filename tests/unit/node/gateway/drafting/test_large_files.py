@@ -9,12 +9,14 @@ from typing import Any
 import pytest
 import xlsxwriter
 
+from contracts.catalogue import SourceField
 from node.gateway.drafting import column_scans, file_settings
 from node.gateway.drafting.column_scans import find_examples
 from node.gateway.drafting.datasets import infer_draft
 from node.gateway.drafting.file_settings import ParsedFile, create_source, suggest_settings
 from node.gateway.drafting.questions import AmbiguousSetting, DeclarationRequired
-from node.gateway.sources import spreadsheets
+from node.gateway.sources import spreadsheets, undeclared_numbers
+from node.gateway.sources.base import Notations
 from node.gateway.sources.files import FileSource
 from node.gateway.sources.layouts import Record
 
@@ -170,3 +172,27 @@ def test_too_varied_column_does_not_affect_those_scanned_with_it(
     write(tmp_path / "a.csv", ["a,b", *(f"{index},7" for index in range(5))])
     source = create_source({"kind": "csv", "dataset": "d", "path": "a.csv"}, tmp_path)
     assert find_examples(source, {"a": (), "b": ()}) == {"a": [], "b": [("7", 2, False)]}
+
+
+def test_examined_cells_are_not_converted_again(tmp_path: Path, spy: Spy) -> None:
+    write(tmp_path / "a.csv", ["day", *map(str, DAYS)])
+    source = create_source({"kind": "csv", "dataset": "d", "path": "a.csv"}, tmp_path)
+    conversions = spy(Notations, "convert")
+    assert source.sample([SourceField("day", "date")]) == {}
+    assert len(conversions) == 1
+
+
+@pytest.mark.parametrize("rows", [100, 101])
+def test_search_for_resident_numbers_ends_once_they_cannot_be_the_majority(
+    tmp_path: Path, spy: Spy, rows: int
+) -> None:
+    cells = ["999990019"] * 51 + ["Street"] * (rows - 51)
+    lines = map("Street,{},{}".format, cells, reversed(cells), strict=True)
+    write(tmp_path / "a.csv", ["a,b,c", *lines])
+    source = create_source({"kind": "csv", "dataset": "d", "path": "a.csv"}, tmp_path)
+    fields, patterns = [SourceField(name, "text") for name in "abc"], ("[0-9]{9}",)
+    searches = spy(undeclared_numbers, "find_numbers")
+    undeclared_numbers.classify_columns(source, fields[:1], fields, patterns)
+    assert len(searches) == 1
+    contents = undeclared_numbers.classify_columns(source, fields, fields, patterns)
+    assert contents == {"a": "other", "b": "lookalike", "c": "lookalike"}
