@@ -648,7 +648,7 @@ class SqlSource(Source):
 
     @contextmanager
     def _scan(
-        self, table: Table, select: sqlalchemy.Select[Any], limit: int | None = None
+        self, table: Table, select: sqlalchemy.Select[*tuple[Any, ...]], limit: int | None = None
     ) -> Iterator[Iterable[Sequence[Any]]]:
         statement = self._compile(select)
         parameters = statement.bind([], limit)
