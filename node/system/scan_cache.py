@@ -2,12 +2,13 @@
 
 import threading
 from collections.abc import Callable, Hashable
+from typing import Any
 
 from cachetools import RRCache, cached
 
 
 def cache_for_scans[**Arguments, Value](
-    size_max: int, *, size_of: Callable[[Value], int], key: Callable[..., Hashable]
+    size_max: int, *, size_of: Callable[[Any], int], key: Callable[..., Hashable]
 ) -> Callable[[Callable[Arguments, Value]], Callable[Arguments, Value]]:
     """Return a decorator that caches results for all threads.
 

@@ -166,7 +166,7 @@ class _ChangeFinder:
 
     def _read_history(self, grant: Grant) -> _History:
         dataset = self._get_dataset(grant.request.provider, grant.request.dataset)
-        return _read_history(self._view, grant, dataset and dataset.document)
+        return _read_history(self._view, grant, dataset.document if dataset else None)
 
 
 class _History(NamedTuple):
