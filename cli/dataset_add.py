@@ -1,8 +1,8 @@
 """`concordat dataset add`: publish a file or a database's table, on the node's machine."""
 
 import secrets
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, get_args
@@ -169,7 +169,13 @@ def dataset_add(
     """
     from cli.database_source import is_sqlite, plan_table  # imports DuckDB
     from cli.dataset_revision import complete_terms, plan_revision
-    from cli.file_source import become_node_owner, choose_name, load_node_config, plan_source
+    from cli.file_source import (
+        become_node_owner,
+        choose_name,
+        load_node_config,
+        plan_source,
+        selection_errors,
+    )
 
     client, prompter = connect(url, token), Prompter(yes)
     if isinstance(source, Path):
@@ -185,7 +191,7 @@ def dataset_add(
         return chosen
 
     published = None
-    with output.previewing(), _selection_errors(), ExitStack() as stack:
+    with output.previewing(), selection_errors(), ExitStack() as stack:
         is_table = isinstance(source, str) or "table" in settings or is_sqlite(source)
         try:
             if isinstance(source, str) or is_table:
@@ -365,17 +371,6 @@ def ask_class(key: str, terms: dict[str, Any], prompter: Prompter) -> str:
     """Return the `classification` or the `sharing` class from its option or an answer."""
     choices = SHARING_CLASSES if key == "sharing" else CLASSIFICATIONS
     return terms[key] or prompter.choose(key.capitalize(), f"--{key}", choices)
-
-
-@contextmanager
-def _selection_errors() -> Iterator[None]:
-    from node.gateway.drafting.datasets import InvalidSelection  # imports DuckDB
-
-    try:
-        yield
-    except InvalidSelection as error:
-        remedy = "Name each column to publish with --field, by its heading."
-        raise CommandError(str(error), remedy) from None
 
 
 def _complete_offer(

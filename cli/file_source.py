@@ -22,7 +22,12 @@ from contracts.catalogue import FieldType, Query, SourceField
 from node.config import Config, default_config_path
 from node.errors import NodeError
 from node.gateway.drafting import config_editor
-from node.gateway.drafting.datasets import DatasetDraft, infer_draft, resolve_field_name
+from node.gateway.drafting.datasets import (
+    DatasetDraft,
+    InvalidSelection,
+    infer_draft,
+    resolve_field_name,
+)
 from node.gateway.drafting.file_settings import ParsedFile, suggest_settings
 from node.gateway.drafting.interfaces import InvalidDescription
 from node.gateway.drafting.progress import Report, ignore_step
@@ -397,3 +402,13 @@ def _read_preview(source: Source, fields: Sequence[Mapping[str, Any]]) -> Sequen
 def _shorten(value: object) -> str:
     text = "null" if value is None else collapse_whitespace(str(value))
     return text if len(text) <= PREVIEW_CHARACTERS else f"{text[: PREVIEW_CHARACTERS - 1]}…"
+
+
+@contextmanager
+def selection_errors() -> Iterator[None]:
+    """Turn an invalid selection of columns into a `CommandError`."""
+    try:
+        yield
+    except InvalidSelection as error:
+        remedy = "Name each column to publish with --field, by its heading."
+        raise CommandError(str(error), remedy) from None
