@@ -22,7 +22,7 @@ WORKBOOK_BYTES_MAX = 256 * MIB
 """Maximum size of an XLSX, XLS or ODS file, which is held in memory while it is parsed."""
 
 TABLE_BYTES_MAX = GIB
-"""Maximum size of a table in memory, after compression. Parquet is read in place."""
+"""Maximum size of a parsed table in memory, after compression. Parquet needs no parsing."""
 
 COLUMNS_MAX = 1_024
 """Maximum width of a table. DuckDB needs about 100 kB to store each column."""
@@ -114,7 +114,7 @@ class TooDeep(LimitExceeded):
 
 
 class MemoryAllowance:
-    """Counts the memory of the lines that are kept although they are no rows.
+    """Counts the memory of the lines that are kept although they are not rows.
 
     Args:
         lines: Says which, such as `the lines below the table`.
