@@ -115,6 +115,8 @@ def _run_mysql_server(directory: Path, install: list[str], serve: list[str]) -> 
     import pymysql
 
     common = [f"--datadir={directory / 'data'}", "--innodb-use-native-aio=0"]
+    # A starting server deletes all temporary tables in its tmpdir, also those of other servers.
+    common += [f"--tmpdir={directory}"]
     result = subprocess.run([*install, *common], capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
     (directory / "init.sql").write_text(
