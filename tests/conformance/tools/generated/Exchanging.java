@@ -19,7 +19,7 @@ public class Exchanging {
             .purpose(System.getenv("PURPOSE"))
             ._case("A-1")
             .query(new Query().putWhereItem("id_number", Map.of("in", List.of("SYN-0001"))));
-        var result = exchanges.createExchange(body, null, null).getExchangeResult();
+        var result = exchanges.createExchange(body, null, null, null).getExchangeResult();
         var row = result.getRows().get(0);
         System.out.println(row.get(1).getString() + ", " + row.get(2).getBoolean());
 
@@ -37,7 +37,8 @@ public class Exchanging {
         System.out.println(grants.requestGrant(request, null, true, null).getDryRunResult().getAllowed());
 
         try {
-            exchanges.createExchange(body.query(new Query().putWhereItem("age", 7)), null, null);
+            body.query(new Query().putWhereItem("age", 7));
+            exchanges.createExchange(body, null, null, null);
         } catch (ApiException error) {
             System.out.println(Problem.fromJson(error.getResponseBody()).getStatus());
         }
