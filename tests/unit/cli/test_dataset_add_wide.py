@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from cli.dataset_add import dataset_add
 from cli.output import CommandError
+from common.click_options import CONTEXT_SETTINGS
 
 NAMES = [f"c{n}" for n in range(258)]
 
@@ -35,7 +36,10 @@ def arguments(
 
 def add(arguments: list[str], fields: list[str]) -> Any:
     options = [f"--field={each}" for each in fields]
-    return CliRunner().invoke(dataset_add, [*arguments, *options], standalone_mode=False)
+    # Click caches a command's help option, so without the settings later tests would lack -h.
+    return CliRunner().invoke(
+        dataset_add, [*arguments, *options], standalone_mode=False, **CONTEXT_SETTINGS
+    )
 
 
 def test_last_column_can_be_published(
