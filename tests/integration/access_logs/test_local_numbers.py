@@ -28,6 +28,7 @@ from audit.mirror import sync_mirror
 from audit.proofs.verify import check_proof
 from cli.audit.subject import subject
 from cli.grant_text import summarize_version
+from common.click_options import CONTEXT_SETTINGS
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetWithdraw
 from node.admin.dev import _submit
@@ -150,7 +151,9 @@ async def check_auditor(pair: Pair, url: str, mirror: Path) -> None:
 
     async def audit(*words: str) -> Result:
         options = ["--reason=a complaint", f"--mirror={mirror}", f"--provider={url}={token}"]
-        return await asyncio.to_thread(CliRunner().invoke, subject, [*words, *options])
+        return await asyncio.to_thread(
+            CliRunner().invoke, subject, [*words, *options], **CONTEXT_SETTINGS
+        )
 
     for dataset, evidence in (("registry/patients", "proven"), ("registry/dentists", "stated")):
         result = await audit(ANNA, "--dataset", dataset, "--format=json")

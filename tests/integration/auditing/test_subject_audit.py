@@ -18,6 +18,7 @@ from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 from audit.mirror import Mirror, sync_mirror
 from cli.audit.subject import subject
 from cli.output import ExitCode
+from common.click_options import CONTEXT_SETTINGS
 from node.admin.dev import YEAR_MS
 from node.gateway.exchange.consumer.client import DataRequest
 from node.gateway.exchange.vault.entries import ProviderEntry
@@ -90,7 +91,12 @@ def test_auditor_lists_accesses_to_one_person_and_learns_of_nobody_else(
         words = ["--reason", "complaint 7", "--mirror", str(mirror), "--format", "json"]
         words += [f"--provider={each}={auditor}" for each in providers]
         result = await asyncio.to_thread(
-            CliRunner().invoke, subject, words, input=f"{ADA}\r\n", catch_exceptions=False
+            CliRunner().invoke,
+            subject,
+            words,
+            input=f"{ADA}\r\n",
+            catch_exceptions=False,
+            **CONTEXT_SETTINGS,
         )
         return result.exit_code, json.loads(result.stdout)
 
