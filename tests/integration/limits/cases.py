@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import httpx2
 from support.json_api import JsonApi, Reply, json_api, read
 
+from audit.sources.live_source import LiveSource
 from cli import import_xroad
 from cli.audit import openings
 from cli.client import Client
@@ -32,7 +33,7 @@ from node.gateway.drafting.services import propose_service
 from node.gateway.sources.config import load_sources
 from node.outbound.http import Outgoing
 from node.privacy.oidc.issuer_client import request_json
-from node.replication.peers.frames import FrameBuffer
+from node.replication.peers.frames import HELLO_BYTES_MAX, FrameBuffer, read_frame
 from node.replication.witness_client import WitnessClient
 
 OPENAPI = "openapi: 3.0.0\npaths: {/a: {get: {}}}\n"
@@ -110,6 +111,22 @@ def fetch_token(setup: Setup) -> object:
 def ask_node(_: Setup) -> object:
     with serve_bomb() as api, closing(Client(api.url, "token")) as client:
         return client.get("/v1/status")
+
+
+def download_ledger(_: Setup) -> object:
+    with json_api() as api:
+        api.reply_with(Reply(bytes(65 * 2**20)))
+        return LiveSource(api.url, "token")
+
+
+def read_first_frame(_: Setup) -> object:
+    async def receive() -> object:
+        reader = asyncio.StreamReader()
+        reader.feed_data((2**20).to_bytes(4, "big") + b"\x01")
+        reader.feed_eof()
+        return await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
+
+    return asyncio.run(receive())
 
 
 def ask_issuer(setup: Setup) -> object:
@@ -264,9 +281,11 @@ def list_cases() -> list[Case]:
         Case("opening", "more than 16777216 bytes in a line", read_openings),
         Case("backup", "exceed 16777216 bytes", back_up),
         Case("node-response", "larger than 128 MiB", ask_node),
+        Case("node-response", "exceeds 67108864 bytes", download_ledger),
         Case(
             "peer-frame", "1 to 17825792 allowed", lambda _: list(FrameBuffer().feed(b"\xff" * 8))
         ),
+        Case("peer-frame", "1 to 1024 allowed", read_first_frame),
         Case("issuer-response", "more than 256 KiB", ask_issuer),
         Case("token-response", "within 64 KiB", fetch_token),
         Case("witness-response", "more than 16384 bytes", ask_witness),
