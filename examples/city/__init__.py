@@ -1,6 +1,8 @@
 """An example citizen portal to read and copy, and a simulated city to run it in.
 
-    app.py          the routes: start here
+    app.py          the settings, the clients and the error pages: start here
+    routes/         the pages and forms, by subject
+    web.py          what all routes share
     sharing.py      requests data from other departments under grants
     facts.py        reads an applicant's data, and reads it again before a decision
     services.py     the public services that residents apply for, and their eligibility rules

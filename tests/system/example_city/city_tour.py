@@ -7,7 +7,7 @@ import re
 from datetime import UTC, datetime, timedelta
 
 import httpx2
-from city.app import app as portal_app
+from city.app import ROUTERS
 from city.town import hotel
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import NODES, PORTAL
@@ -62,7 +62,9 @@ _REQUEST: GrantRequest = {
     "legal_reference": "Infection Control Act §3",
 }
 
-_PORTAL_ROUTES = [route for route in portal_app.routes if isinstance(route, APIRoute)]
+_PORTAL_ROUTES = [
+    each for router in ROUTERS for each in router.routes if isinstance(each, APIRoute)
+]
 
 
 def list_routes() -> set[tuple[str, str]]:

@@ -1,0 +1,1 @@
+"""The portal's pages and forms, with one module for each subject."""
