@@ -3,6 +3,7 @@
     app.py          the settings, the clients and the error pages: start here
     routes/         the pages and forms, by subject
     web.py          what all routes share
+    forms.py        returns to a rejected form with its errors and its input
     sharing.py      requests data from other departments under grants
     facts.py        reads an applicant's data, and reads it again before a decision
     services.py     the public services that residents apply for, and their eligibility rules

@@ -20,16 +20,24 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import httpx2
 from concordat_client import AsyncClient, ConcordatError, ConsentRequired
-from fastapi import FastAPI, Request
+from fastapi import Depends, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import Response
 from fastapi.staticfiles import StaticFiles
 
 from city import bookings, journeys
+from city.auth import OFFICIAL, read_session_cookie
+from city.forms import read_form, redirect, reject
 from city.routes import applications, desk, health_code, home, travel
 from city.sharing import RETRY_PERIOD_S, NoGrant, Sharing, is_refusal
 from city.store import Store
-from city.web import APP_DIR, SignInRequired, get_translator, redirect, render
+from city.web import (
+    APP_DIR,
+    SignInRequired,
+    get_translator,
+    render,
+    show_problem,
+)
 
 ROUTERS = (home.router, applications.router, desk.router, travel.router, health_code.router)
 
@@ -56,40 +64,52 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
         app.state.store.close()
 
 
-app = FastAPI(lifespan=_lifespan, docs_url=None, redoc_url=None, openapi_url=None)
+app = FastAPI(lifespan=_lifespan, dependencies=[Depends(read_form)], openapi_url=None)
 app.mount("/static", StaticFiles(directory=APP_DIR / "static"))
 for router in ROUTERS:
     app.include_router(router)
 
 
 @app.exception_handler(SignInRequired)
-async def _handle_sign_in_required(request: Request, _: Exception) -> Response:
-    return render(request, "sign-in.html", 401)
+async def _handle_sign_in_required(request: Request, error: Exception) -> Response:
+    if request.method != "POST":
+        return render(request, "sign-in.html", 401)
+    _ = get_translator(request)
+    return show_problem(request, _("You were not signed in, so the form was not submitted."), 401)
 
 
 @app.exception_handler(404)
 @app.exception_handler(405)
-async def _handle_not_found(request: Request, _: Exception) -> Response:
-    return render(request, "problem.html", 404, problem="Page not found.")
+async def _handle_not_found(request: Request, error: Exception) -> Response:
+    _ = get_translator(request)
+    return show_problem(request, _("Page not found."), 404)
 
 
 @app.exception_handler(400)
 @app.exception_handler(RequestValidationError)
-async def _handle_invalid_form(request: Request, _: Exception) -> Response:
-    problem = "The form is incomplete. Please go back, complete it and submit it again."
-    return render(request, "problem.html", 400, problem=problem)
+async def _handle_invalid_form(request: Request, error: Exception) -> Response:
+    _ = get_translator(request)
+    return show_problem(request, _("The form is incomplete. Complete it and submit it again."), 400)
 
 
 @app.exception_handler(409)
-async def _handle_form_of_another_user(request: Request, _: Exception) -> Response:
-    problem = "This form was opened by somebody else, so it was not submitted. Please start again."
-    return render(request, "problem.html", 409, problem=problem)
+async def _handle_form_of_another_user(request: Request, error: Exception) -> Response:
+    _ = get_translator(request)
+    problem = _(
+        "This form was opened by somebody else, so it was not submitted. Please start again."
+    )
+    del request.state.form  # this user must not see the other's input
+    is_official = read_session_cookie(request.cookies.get("person", "")) == OFFICIAL
+    return reject(request, {"": problem}, 409, page="/desk" if is_official else "/")
 
 
 @app.exception_handler(NoGrant)
-async def _handle_no_grant(request: Request, _: Exception) -> Response:
-    problem = "This service is unavailable because a department has not granted access to its data."
-    return render(request, "problem.html", 503, problem=problem, code="no-grant")
+async def _handle_no_grant(request: Request, error: Exception) -> Response:
+    _ = get_translator(request)
+    problem = _(
+        "This service is unavailable because a department has not granted access to its data."
+    )
+    return show_problem(request, problem, 503, "no-grant")
 
 
 @app.exception_handler(ConsentRequired)
@@ -98,28 +118,33 @@ async def _handle_consent_required(request: Request, error: ConsentRequired) -> 
 
     The form itself would ask a user who has declined again.
     """
+    _ = get_translator(request)
     drafts = request.app.state.store.find("applications", number=request.path_params.get("number"))
     path = f"/services/{drafts[0]['service']}" if drafts else "/"
     try:
         url = error.consent_url(return_to=str(request.url.replace(path=path, query="")))
     except ConsentRequired:  # the members have voted to remove the sign-in for "My data"
-        problem = "This service needs your consent, which cannot be given online at present."
-        return render(request, "problem.html", 503, problem=problem, code=error.code)
-    return redirect(f"{url}&lang={get_translator(request).tag}")
+        problem = _("This service needs your consent, which cannot be given online at present.")
+        return show_problem(request, problem, 503, error.code)
+    return redirect(f"{url}&lang={_.tag}")
 
 
 @app.exception_handler(ConcordatError)
 async def _handle_upstream_error(request: Request, error: ConcordatError) -> Response:
     """Show an error page when a request to a department fails."""
-    problem = "A department is not responding. Your data is safe. Please try again in a minute."
+    _ = get_translator(request)
+    problem = _("A department is not responding. Your data is safe. Please try again in a minute.")
     if is_refusal(error):
-        problem = "A department refused the request for your data. Please ask at the counter."
+        problem = _("A department refused the request for your data. Please ask at the counter.")
     elif request.url.path.startswith("/journeys/"):  # only the quote for a draft raises errors
-        problem = "The offers cannot be checked now, so nothing was booked. Please try again later."
-    return render(request, "problem.html", 503, problem=problem, code=error.code)
+        problem = _(
+            "The offers cannot be checked now, so nothing was booked. Please try again later."
+        )
+    return show_problem(request, problem, 503, error.code)
 
 
 @app.exception_handler(Exception)
-async def _handle_internal_error(request: Request, _: Exception) -> Response:
-    problem = "Something went wrong on our side. Please try again."
-    return render(request, "problem.html", 500, problem=problem)
+async def _handle_internal_error(request: Request, error: Exception) -> Response:
+    _ = get_translator(request)
+    problem = _("Something went wrong on our side. Please try again.")
+    return show_problem(request, problem, 500)

@@ -7,14 +7,16 @@ last digits of the card number let the staff at an entrance check that it is not
 
 import asyncio
 import hmac
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
+from typing import Any
 
 from concordat_client import Grant
 from itsdangerous import Signer
 
 from city.auth import SECRET
-from city.sharing import Sharing
+from city.sharing import NoGrant, Sharing
 
 APPLICATION = "health-code"
 TESTS, EXPOSURES = "health/tests", "transport/exposures"
@@ -66,7 +68,7 @@ class HealthCode:
 
     Attributes:
         colour: "green", "amber" or "red".
-        since: The ISO date of the positive test or the exposure, or empty for a green code.
+        since: The ISO date of the positive test or the exposure, or empty if there is none.
         until_ms: When the emergency grants expire.
     """
 
@@ -80,28 +82,55 @@ class HealthCode:
         return Statement(self.colour, person[-4:], expires_s)
 
 
-async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode:
-    """Compute a person's code from tests and exposures. Raises `NoGrant` outside an emergency."""
-    until_ms = min([(await sharing.get_grant(dataset))["valid_until_ms"] for dataset in FIELDS])
-    where = {"id_number": person}
+def is_sufficient(grant: Grant) -> bool:
+    """Return whether a grant is in force, and hides nothing that could change a code."""
+    needed = FIELDS[f"{grant['provider']}/{grant['dataset']}"]
+    has_all_data = set(needed) <= set(grant["fields"]) and not grant["row_filter"]
+    return grant["allows_exchange"] and has_all_data
+
+
+async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode | None:
+    """Compute a person's code from tests and exposures. Raises `NoGrant` outside an emergency.
+
+    Returns:
+        None if the registers say neither that the person is at risk nor that they are healthy.
+    """
+    grants = [await sharing.get_grant(dataset) for dataset in FIELDS]
+    if not all(map(is_sufficient, grants)):
+        raise NoGrant("a grant for health codes withholds fields or rows")
+    until_ms = min(grant["valid_until_ms"] for grant in grants)
     tests, exposures = await asyncio.gather(
         *(
-            sharing.query(dataset, case=case, where=where, required=fields)
+            sharing.query(dataset, case=case, where={"id_number": person}, required=fields)
             for dataset, fields in FIELDS.items()
         )
     )
-    infected = [str(item["tested_on"]) for item in tests if item["infected"]]
-    exposed = [str(item["exposed_on"]) for item in exposures]
-    colour = "red" if infected else "amber" if exposed else "green"
-    since = max(infected or exposed or [""])
-    return HealthCode(colour, since, until_ms)
+    # Only a later negative test ends an infection. A test without a date may be the latest.
+    cleared_on = _find_latest((test for test in tests if test["infected"] is False), "tested_on")
+    not_cleared = [
+        test
+        for test in tests
+        if test["infected"] is not False and str(test["tested_on"] or cleared_on) >= cleared_on
+    ]
+    if positive := [test for test in not_cleared if test["infected"]]:
+        return HealthCode("red", _find_latest(positive, "tested_on"), until_ms)
+    if exposures:
+        return HealthCode("amber", _find_latest(exposures, "exposed_on"), until_ms)
+    return HealthCode("green", "", until_ms) if cleared_on and not not_cleared else None
+
+
+def _find_latest(rows: Iterable[Mapping[str, Any]], field: str) -> str:
+    """Return the latest ISO date in a field, or an empty string if there is none."""
+    return max((str(row[field] or "") for row in rows), default="")
 
 
 async def list_emergencies(sharing: Sharing) -> list[Grant]:
-    """Return the four most recent emergency grants for health codes."""
+    """Return the emergency grants for health codes that are in force, and the latest others."""
     grants = [
         grant
         async for grant in sharing.node.list_grants()
         if grant["emergency"] is not None and f"{grant['provider']}/{grant['dataset']}" in FIELDS
     ]
-    return sorted(grants, key=lambda item: -item["valid_until_ms"])[:4]
+    grants.sort(key=lambda grant: -grant["valid_until_ms"])
+    others = [grant for grant in grants if not grant["allows_exchange"]]
+    return [grant for grant in grants if grant["allows_exchange"]] + others[: len(FIELDS)]

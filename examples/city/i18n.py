@@ -61,6 +61,11 @@ class Translator:
             return str(value)
 
 
+def get_today() -> date:
+    """Return the date in the city, whose time zone is that of this process (`TZ`)."""
+    return date.today()  # noqa: DTZ011
+
+
 def translate_into_all(text: str) -> dict[str, str]:
     """Return a message in every language, by tag."""
     return {tag: Translator(tag)(text) for tag in LANGUAGES}

@@ -1,13 +1,18 @@
 """Plans a journey with several operators. Its number is the case of all its exchanges."""
 
 import asyncio
+import re
+import unicodedata
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import date, timedelta
 from itertools import chain
 from typing import Any
 
 from concordat_client import AsyncClient
+from fastapi.datastructures import FormData
 
+from city.i18n import Translator, get_today
 from city.sharing import NoGrant, Sharing, first_row
 
 APPLICATION = "journey-planner"
@@ -77,6 +82,77 @@ FIELDS = {
 }
 """Labels of a journey's fields. Each operator sees only those that it needs."""
 
+COUNTS = {"nights": (1, 14), "adults": (1, 9), "children": (0, 9)}
+"""The lowest and highest value of each number on the form."""
+
+DAYS_AHEAD_MAX = 365
+PLATE_CHARS_MAX = 12
+
+_PHONE = re.compile(r"\+?[ (]{0,2}([0-9][ ().-]{0,3}){5,15}")
+
+
+def get_arrival_days() -> tuple[date, date]:
+    """Return the first and the last day for which a journey can be planned."""
+    today = get_today()
+    return today + timedelta(days=1), today + timedelta(days=DAYS_AHEAD_MAX)
+
+
+def evaluate_form(form: FormData, _: Translator) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the journey that a form describes, or else its errors by field."""
+    # A Chinese keyboard may type full-width digits.
+    typed = {name: unicodedata.normalize("NFKC", str(form[name])).strip() for name in form}
+    errors = {}
+    first, last = get_arrival_days()
+    try:
+        day = date.fromisoformat(typed.get("day", ""))
+    except ValueError:
+        day = date.min
+    if not first <= day <= last:
+        errors["day"] = _(
+            "Choose an arrival date from {first} to {last}.",
+            first=_.format_date(str(first)),
+            last=_.format_date(str(last)),
+        )
+    counts, labels = {}, {"nights": _("Nights"), "adults": _("Adults"), "children": _("Children")}
+    for name, (low, high) in COUNTS.items():
+        text = typed.get(name) or "0"
+        counts[name] = int(text) if text.isdecimal() else -1
+        if not low <= counts[name] <= high:
+            errors[name] = _(
+                "{field}: enter a whole number from {low} to {high}.",
+                field=labels[name],
+                low=low,
+                high=high,
+            )
+    phone, plate, parts = typed.get("phone", ""), typed.get("plate", ""), form.getlist("parts")
+    if not _PHONE.fullmatch(phone):
+        errors["phone"] = _("Enter a telephone number, such as 555 0100.")
+    if len(plate) > PLATE_CHARS_MAX or not plate.isprintable():
+        errors["plate"] = _("Enter a number plate, such as EX 0009, or leave it empty.")
+    if not parts or any(name not in PARTS for name in parts):
+        errors["parts"] = _("Select at least one of the offers below.")
+    if errors:
+        return {}, errors
+    return {
+        "day": str(day),
+        "nights": counts["nights"],
+        "people": counts["adults"] + counts["children"],
+        "children": counts["children"],
+        "phone": phone,
+        "plate": plate or None,
+        "parts": [name for name in PARTS if name in parts],
+    }, {}
+
+
+def has_arrival_passed(journey: dict[str, Any]) -> bool:
+    """Return whether it is too late to book a journey."""
+    return date.fromisoformat(journey["day"]) < get_today()
+
+
+def has_ended(journey: dict[str, Any]) -> bool:
+    """Return whether it is too late to cancel a journey."""
+    return date.fromisoformat(journey["day"]) + timedelta(days=journey["nights"]) < get_today()
+
 
 async def fetch_offers(
     sharing: Sharing, journey: dict[str, Any], part_names: Iterable[str]
@@ -101,18 +177,28 @@ async def fetch_offers(
             )
         except NoGrant:  # this operator has not granted access to its offers
             return []
-        return [offer | {"operator": operator} for offer in result]
+        return [offer | {"operator": operator} for offer in result if offer["price"] is not None]
 
     results = await asyncio.gather(*map(fetch, parts_by_operator))
     return sorted(chain(*results), key=lambda offer: list(PARTS).index(offer["part"]))
 
 
 async def fetch_quote(sharing: Sharing, draft: dict[str, Any]) -> dict[str, Any]:
-    """Return a draft with the traveller's current name and, as its plan, the current offers."""
-    where = {"id_number": draft["traveller"]}
-    resident = await sharing.query("civil-affairs/residents", case=draft["journey"], where=where)
-    offers = await fetch_offers(sharing, draft, draft["parts"])
-    return draft | {"name": first_row(resident).get("name"), "plan": offers}
+    """Return a draft with the traveller's current name and, as its plan, the current offers.
+
+    There are none if its day has passed, or if the register does not know the traveller.
+    """
+    if has_arrival_passed(draft):
+        return draft
+    resident = await sharing.query(
+        "civil-affairs/residents",
+        case=draft["journey"],
+        where={"id_number": draft["traveller"]},
+        required=("name",),
+    )
+    name = first_row(resident).get("name")
+    offers = await fetch_offers(sharing, draft, draft["parts"]) if name else []
+    return draft | {"name": name, "plan": offers}
 
 
 def to_form_value(quote: dict[str, Any]) -> str:

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from datetime import date
 from typing import Any
 
+from city.i18n import get_today
+
 Facts = Mapping[str, Any]
 """An applicant's data by field. A value is None if the register has no entry for the person."""
 
@@ -54,7 +56,7 @@ class Service:
 def _is_65_or_older(facts: Facts) -> bool | None:
     if facts["born"] is None:
         return None
-    born, today = date.fromisoformat(facts["born"]), date.today()  # noqa: DTZ011 - a local birthday
+    born, today = date.fromisoformat(facts["born"]), get_today()
     return (today.year - born.year, today.month, today.day) >= (65, born.month, born.day)
 
 
@@ -66,7 +68,7 @@ def _is_low_income(facts: Facts) -> bool | None:
 
 
 def _is_enrolled(facts: Facts) -> bool:
-    return facts["until"] is not None and date.fromisoformat(facts["until"]) > date.today()  # noqa: DTZ011
+    return facts["until"] is not None and date.fromisoformat(facts["until"]) > get_today()
 
 
 RESIDENT = Rule("You live in the city", lambda facts: facts["registered"])

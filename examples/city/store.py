@@ -152,9 +152,9 @@ class Store:
         return [row["operator"] for row in self._database.execute(_START_CANCELLATION, (number,))]
 
     def find(self, table: str, **where: Any) -> list[dict[str, Any]]:
-        """Return the 100 most recent rows that match all conditions."""
+        """Return the rows that match all conditions, newest first."""
         conditions = " AND ".join(f"{name} = ?" for name in where)
-        query = f"SELECT * FROM {table} WHERE {conditions} ORDER BY rowid DESC LIMIT 100"  # noqa: S608
+        query = f"SELECT * FROM {table} WHERE {conditions} ORDER BY rowid DESC"  # noqa: S608
         rows = self._database.execute(query, list(where.values()))
         return [
             {

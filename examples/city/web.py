@@ -1,12 +1,12 @@
-"""What all routes share: rendering, redirects and the signed-in user."""
+"""What all routes share: rendering and the signed-in user."""
 
 import os
-from datetime import date
 from pathlib import Path
 from typing import Annotated, Any
 
 from fastapi import Depends, Form, HTTPException, Request
-from fastapi.responses import HTMLResponse, RedirectResponse, Response
+from fastapi.datastructures import FormData
+from fastapi.responses import HTMLResponse, Response
 from fastapi.templating import Jinja2Templates
 
 from city import journeys, services
@@ -15,6 +15,7 @@ from city.auth import (
     compute_form_tag,
     read_session_cookie,
 )
+from city.forms import TEXT_CHARS_MAX, Rejection, reject, take_rejection
 from city.i18n import LANGUAGES, Translator, select_language
 
 APP_DIR = Path(__file__).parent
@@ -45,13 +46,39 @@ def get_translator(request: Request) -> Translator:
 
 
 def render(request: Request, template: str, status: int = 200, **context: Any) -> HTMLResponse:
-    """Render a template in the visitor's language."""
+    """Render a page in the visitor's language, with the errors of a form that it has sent."""
+    rejection = take_rejection(request)
+    return _render(request, template, rejection.status if rejection else status, rejection, context)
+
+
+def show_problem(request: Request, problem: str, status: int, code: str = "") -> Response:
+    """Show a translated message: above the form that was sent, or else on a page of its own.
+
+    That page takes no rejection, so the input is still there when the form can be shown again.
+    """
+    if request.method == "POST":
+        return reject(request, {"": problem}, status, code=code)
+    return _render(request, "problem.html", status, None, {"problem": problem, "code": code})
+
+
+def _render(
+    request: Request,
+    template: str,
+    status: int,
+    rejection: Rejection | None,
+    context: dict[str, Any],
+) -> HTMLResponse:
     person = read_session_cookie(request.cookies.get("person", ""))
     common = {
         "_": get_translator(request),
         "languages": LANGUAGES,
+        "page": request.url.path[1:] + (request.url.query and f"?{request.url.query}"),
         "person": person,
         "form_tag": person and compute_form_tag(person),
+        "errors": rejection.errors if rejection else {},
+        "error_code": rejection and rejection.code,
+        "typed": rejection.typed if rejection else FormData(),
+        "text_chars_max": TEXT_CHARS_MAX,
         "official": OFFICIAL,
         "departments": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
@@ -60,11 +87,6 @@ def render(request: Request, template: str, status: int = 200, **context: Any) -
         "my_data": MY_DATA_URL,
     }
     return templates.TemplateResponse(request, template, common | context, status, HEADERS)
-
-
-def redirect(path: str) -> Response:
-    """Redirect with 303 See Other."""
-    return RedirectResponse(path, status_code=303)
 
 
 class SignInRequired(Exception):
@@ -81,7 +103,7 @@ async def require_user(request: Request) -> str:
     person = read_session_cookie(request.cookies.get("person", ""))
     if person is None:
         raise SignInRequired
-    if (await request.form()).get("shown_to") not in (None, compute_form_tag(person)):
+    if request.state.form.get("shown_to") not in (None, compute_form_tag(person)):
         raise HTTPException(409)
     return person
 
@@ -100,10 +122,6 @@ def require_resident(person: Annotated[str, Depends(require_user)]) -> str:
 
 
 Person = Annotated[str, Depends(require_resident)]
+Translate = Annotated[Translator, Depends(get_translator)]
 FormField = Annotated[str, Form()]
 Seen = Annotated[list[str], Form(default_factory=list)]
-
-
-def get_today() -> date:
-    """Return the local date."""
-    return date.today()  # noqa: DTZ011

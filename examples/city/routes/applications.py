@@ -12,14 +12,15 @@ from fastapi.responses import Response
 
 from city import services
 from city.facts import Fact, count_certificates, get_values, has_changed, read_facts
+from city.forms import TEXT_CHARS_MAX, clean_text, redirect, reject
+from city.i18n import get_today
 from city.web import (
     MY_DATA_URL,
     FormField,
     Person,
     Seen,
-    get_today,
+    Translate,
     get_translator,
-    redirect,
     render,
 )
 
@@ -101,26 +102,47 @@ async def show_contact(request: Request, person: Person, number: str, dataset: s
 
 @router.post("/applications/{number}")
 async def submit_application(
-    request: Request, person: Person, number: str, seen: Seen, correction: FormField = ""
+    request: Request,
+    _: Translate,
+    person: Person,
+    number: str,
+    *,
+    seen: Seen,
+    review: FormField = "",
+    correction: FormField = "",
 ) -> Response:
-    """Submit a draft. The rules decide it, unless a `correction` requires manual review."""
+    """Submit a draft. The rules decide, unless the applicant asks for a review or corrects it."""
     application = get_application(request, number=number, person=person)
-    if application["status"] != "draft":
-        return redirect(f"/applications/{number}")
-    facts = await read_current_facts(request, application)
-    if has_changed(facts, seen):
-        context = {"facts": facts, "seen": seen, "correction": correction}
-        return render(request, "form.html", 409, application=application, **context)
-    status, rules = get_service(application["service"]).decide(get_values(facts))
-    request.app.state.store.update(
-        "applications",
-        number,
-        if_status="draft",
-        status="pending" if correction else status,
-        outcome=describe_decision(facts, rules) | {"correction": correction[:500]},
-        # An applicant who disputes the data may have to bring documents after all.
-        certificates=0 if correction else count_certificates(facts),
-    )
+    correction = clean_text(correction)
+    wants_review = bool(review or correction)
+    objection = {"wants_review": wants_review, "correction": correction}
+    if application["status"] == "draft":
+        if len(correction) > TEXT_CHARS_MAX:
+            error = _("Use at most {count} characters.", count=TEXT_CHARS_MAX)
+            return reject(request, {"correction": error})
+        facts = await read_current_facts(request, application)
+        if has_changed(facts, seen):
+            error = _(
+                "Your data has changed since you opened this form, so it was not submitted. "
+                "Check the new values and submit it again."
+            )
+            return reject(request, {"": error}, 409)
+        status, rules = get_service(application["service"]).decide(get_values(facts))
+        request.app.state.store.update(
+            "applications",
+            number,
+            if_status="draft",
+            status="pending" if wants_review else status,
+            outcome=describe_decision(facts, rules) | objection,
+            # An applicant who disputes the data may have to bring documents after all.
+            certificates=0 if wants_review else count_certificates(facts),
+        )
+    outcome = get_application(request, number=number)["outcome"]
+    if wants_review and not objection.items() <= outcome.items():  # another tab was faster
+        error = _(
+            "This form had already been submitted, so your request for a review was not sent."
+        )
+        return reject(request, {"": error}, 409)
     return redirect(f"/applications/{number}")
 
 

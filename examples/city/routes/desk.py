@@ -7,6 +7,7 @@ from fastapi import APIRouter, Depends, Form, Request
 from fastapi.responses import Response
 
 from city.facts import Fact, get_values, has_changed
+from city.forms import TEXT_CHARS_MAX, clean_text, redirect, reject
 from city.routes.applications import (
     describe_decision,
     get_application,
@@ -14,7 +15,14 @@ from city.routes.applications import (
     read_current_facts,
 )
 from city.sharing import NoGrant
-from city.web import FormField, Seen, redirect, render, require_official
+from city.web import (
+    FormField,
+    Seen,
+    Translate,
+    render,
+    require_official,
+    show_problem,
+)
 
 router = APIRouter()
 
@@ -29,17 +37,23 @@ async def read_facts_for_review(request: Request, application: dict[str, Any]) -
 
 @router.get("/desk", dependencies=[Depends(require_official)])
 async def show_desk(request: Request) -> Response:
-    """List the applications that need manual review. This reads no register."""
-    pending = request.app.state.store.find("applications", status="pending")
+    """List the applications that need manual review, oldest first. This reads no register."""
+    pending = request.app.state.store.find("applications", status="pending")[::-1]
+    pending.sort(key=lambda each: each["outcome"]["day"])
     return render(request, "desk.html", pending=pending)
 
 
 @router.get("/desk/{number}", dependencies=[Depends(require_official)])
-async def review_application(request: Request, number: str) -> Response:
+async def review_application(request: Request, _: Translate, number: str) -> Response:
     """Show a pending application with the applicant's current data."""
     application = get_application(request, number=number)
     if application["status"] != "pending":
-        return render_not_pending(request)
+        problem = {
+            "draft": _("This application has not been submitted."),
+            "granted": _("This application has already been approved."),
+            "refused": _("This application has already been refused."),
+        }[application["status"]]
+        return show_problem(request, problem, 409)
     facts = await read_facts_for_review(request, application)
     return render(request, "review.html", application=application, facts=facts)
 
@@ -47,34 +61,36 @@ async def review_application(request: Request, number: str) -> Response:
 @router.post("/desk/{number}", dependencies=[Depends(require_official)])
 async def decide_application(
     request: Request,
+    _: Translate,
     number: str,
+    *,
     seen: Seen,
     status: Annotated[Literal["granted", "refused"], Form()],
     reason: FormField = "",
 ) -> Response:
     """Record an official's decision, with a reason that is shown to the applicant."""
-    application = get_application(request, number=number)
-    if application["status"] != "pending":
-        return render_not_pending(request)
-    facts = await read_facts_for_review(request, application)
-    if has_changed(facts, seen) or (status == "granted" and not facts):
-        context = {"facts": facts, "seen": seen, "reason": reason}
-        return render(request, "review.html", 409, application=application, **context)
-    outcome = application["outcome"] | {"reason": reason[:500]}
-    if facts:
-        _, rules = get_service(application["service"]).decide(get_values(facts))
-        outcome |= describe_decision(facts, rules)
-    store = request.app.state.store
-    store.update("applications", number, if_status="pending", status=status, outcome=outcome)
-    if get_application(request, number=number)["status"] != status:  # a colleague was faster
-        return render_not_pending(request)
+    application, reason = get_application(request, number=number), clean_text(reason)
+    if application["status"] == "pending":
+        if not 0 < len(reason) <= TEXT_CHARS_MAX:
+            error = _("Give a reason of at most {count} characters.", count=TEXT_CHARS_MAX)
+            return reject(request, {"reason": error})
+        facts = await read_facts_for_review(request, application)
+        if has_changed(facts, seen) or (status == "granted" and not facts):
+            error = _(
+                "The data has changed since you opened this page, so your decision was not "
+                "recorded. Check the new values and decide again."
+            )
+            return reject(request, {"": error}, 409)
+        outcome = application["outcome"] | {"reason": reason}
+        if facts:
+            rules = get_service(application["service"]).decide(get_values(facts))[1]
+            outcome |= describe_decision(facts, rules)
+        store = request.app.state.store
+        store.update("applications", number, if_status="pending", status=status, outcome=outcome)
+    stored = get_application(request, number=number)
+    if (stored["status"], stored["outcome"].get("reason")) != (status, reason):
+        return redirect(f"/desk/{number}")  # a colleague was faster, which that page says
     return redirect("/desk")
-
-
-def render_not_pending(request: Request) -> Response:
-    """Tell an official that there is nothing left to decide."""
-    problem = "This application is not waiting for a decision. It may have been decided already."
-    return render(request, "problem.html", 409, problem=problem)
 
 
 @router.get("/statistics", dependencies=[Depends(require_official)])

@@ -1,7 +1,7 @@
 """The home page, sign-in and language."""
 
 import asyncio
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import urlencode, urlsplit
 
 from fastapi import APIRouter, HTTPException, Request
 from fastapi.responses import Response
@@ -14,13 +14,14 @@ from city.auth import (
     end_session,
     read_session_cookie,
 )
+from city.forms import redirect, reject, to_local_url
 from city.i18n import LANGUAGES
 from city.identity import issue_code
 from city.web import (
     MY_DATA_URL,
     FormField,
     Person,
-    redirect,
+    Translate,
     render,
 )
 
@@ -29,30 +30,37 @@ router = APIRouter()
 
 @router.get("/")
 async def home(request: Request) -> Response:
-    """Show the available services, and the user's recent applications and journeys."""
+    """Show the available services, and the user's applications and journeys."""
     person, store = read_session_cookie(request.cookies.get("person", "")), request.app.state.store
     if person is None:
         return render(request, "sign-in.html")
     if person == OFFICIAL:
         return redirect("/desk")
-    applications = store.find("applications", person=person)[:5]
-    recent_journeys = [
+    applications = store.find("applications", person=person)
+    applications.sort(key=lambda each: each["status"] == "refused")  # current ones first
+    journeys = [
         (journey, bookings.get_journey_status(store.find("bookings", journey=journey["journey"])))
-        for journey in store.find("journeys", traveller=person)  # any of them may need cancelling
+        for journey in store.find("journeys", traveller=person)
     ]
-    return render(request, "home.html", applications=applications, journeys=recent_journeys)
+    return render(request, "home.html", applications=applications, journeys=journeys)
 
 
 @router.post("/sign-in")
-async def sign_in(request: Request, card: FormField = "") -> Response:
-    """Sign in with a citizen card number."""
+async def sign_in(
+    request: Request, _: Translate, card: FormField = "", page: FormField = ""
+) -> Response:
+    """Sign in with a citizen card number, and return to the page that asked for it."""
     cookie = create_session_cookie(card)
     if cookie is None:
-        return render(request, "sign-in.html", 400, invalid_card=card)
-    response = await end_sessions(request)  # the previous user may not have signed out
+        error = _("This is not a valid card number. Use the format SYN-000009.")
+        return reject(request, {"card": error}, page=page)
+    person = read_session_cookie(cookie) or ""
+    if page.startswith(("desk", "statistics")) != (person == OFFICIAL):  # the other role's page
+        page = ""
+    response = await end_sessions(request, page)  # the previous user may not have signed out
     secure = request.url.scheme == "https"
     response.set_cookie("person", cookie, httponly=True, samesite="lax", secure=secure)
-    tag = compute_form_tag(read_session_cookie(cookie) or "")
+    tag = compute_form_tag(person)
     response.set_cookie("shown_to", tag, samesite="lax", secure=secure)  # for private-page.js
     return response
 
@@ -67,15 +75,16 @@ async def sign_out(request: Request) -> Response:
     return response
 
 
-async def end_sessions(request: Request) -> Response:
-    """End the browser's session here, and send it home by way of "My data", which ends its own.
+async def end_sessions(request: Request, page: str = "") -> Response:
+    """End the browser's session here, and go to `page` by way of "My data", which ends its own.
 
     Every portal must do this at each sign-in and sign-out, because people share phones.
     """
     end_session(request.cookies.get("person", ""))
     if not await may_have_my_data_session(request):
-        return redirect("/")
-    return redirect(f"{MY_DATA_URL}/end-session?{urlencode({'return_to': request.base_url})}")
+        return redirect(to_local_url(page))
+    return_to = str(request.base_url).rstrip("/") + to_local_url(page)
+    return redirect(f"{MY_DATA_URL}/end-session?{urlencode({'return_to': return_to})}")
 
 
 async def may_have_my_data_session(request: Request) -> bool:
@@ -123,6 +132,6 @@ async def set_language(tag: str, page: str = "") -> Response:
     """Change the language, and return to `page`, a path without its leading slash."""
     if tag not in LANGUAGES:
         raise HTTPException(404)
-    response = redirect("/" + quote(page.lstrip("/"), safe="/?=&"))
+    response = redirect(to_local_url(page))
     response.set_cookie("language", tag, max_age=31_536_000, samesite="lax")
     return response

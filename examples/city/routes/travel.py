@@ -2,26 +2,22 @@
 
 import asyncio
 import secrets
-from datetime import date, timedelta
-from typing import Annotated, Any
+from typing import Any
 
 from concordat_client import ConcordatError
-from fastapi import APIRouter, Form, HTTPException, Request
+from fastapi import APIRouter, HTTPException, Request
 from fastapi.responses import Response
 
 from city import bookings, journeys
+from city.forms import redirect, reject
 from city.sharing import RETRY_PERIOD_S
 from city.web import (
     DEPARTMENT,
     FormField,
     Person,
-    get_today,
-    redirect,
+    Translate,
     render,
 )
-
-PRINTABLE = r"^[^\x00-\x1f]*$"
-"""Pattern for form fields that end up in a dataset: no control characters."""
 
 router = APIRouter()
 
@@ -36,50 +32,48 @@ def get_journey(request: Request, number: str, person: str) -> dict[str, Any]:
 @router.get("/journeys")
 async def show_journey_form(request: Request, person: Person) -> Response:
     """Show the form for planning a journey."""
-    tomorrow = get_today() + timedelta(days=1)
     return render(
         request,
         "journey-form.html",
-        tomorrow=tomorrow,
+        days=journeys.get_arrival_days(),
+        counts=journeys.COUNTS,
+        plate_chars_max=journeys.PLATE_CHARS_MAX,
         parts=journeys.PARTS,
         travel=journeys.TRAVEL,
     )
 
 
 @router.post("/journeys")
-async def plan_journey(
-    request: Request,
-    person: Person,
-    day: Annotated[date, Form()],
-    nights: Annotated[int, Form(ge=1, le=14)],
-    adults: Annotated[int, Form(ge=1, le=9)],
-    parts: Annotated[list[str], Form()],
-    children: Annotated[int, Form(ge=0, le=9)] = 0,
-    phone: Annotated[str, Form(max_length=30, pattern=PRINTABLE)] = "",
-    plate: Annotated[str, Form(max_length=12, pattern=PRINTABLE)] = "",
-) -> Response:
+async def plan_journey(request: Request, _: Translate, person: Person) -> Response:
     """Create a draft journey, which holds only what the traveller has entered."""
+    details, errors = journeys.evaluate_form(request.state.form, _)
+    if errors:
+        return reject(request, errors)
+    store = request.app.state.store
+    for draft in store.find("journeys", traveller=person, status="draft"):
+        if details.items() <= draft.items():  # the form was sent twice
+            return redirect(f"/journeys/{draft['journey']}")
     number = f"J-{secrets.token_hex(4).upper()}"
-    request.app.state.store.insert(
+    store.insert(
         "journeys",
         journey=number,
         status="draft",
         traveller=person,
-        phone=phone,
-        day=str(day),
-        nights=nights,
-        people=adults + children,
-        children=children,
-        plate=plate or None,
-        parts=[name for name in journeys.PARTS if name in parts],
         idempotency_key=secrets.token_hex(16),
+        **details,
     )
     return redirect(f"/journeys/{number}")
 
 
-async def render_journey(request: Request, journey: dict[str, Any], status: int = 200) -> Response:
-    """Render the itinerary with each operator's result, and the fields that each can see."""
-    state = request.app.state
+@router.get("/journeys/{number}")
+async def show_journey(request: Request, person: Person, number: str) -> Response:
+    """Show the itinerary with each operator's result, and the fields that each can see.
+
+    A draft is shown with the current name and offers.
+    """
+    state, journey = request.app.state, get_journey(request, number, person)
+    if journey["status"] == "draft":
+        journey = await journeys.fetch_quote(state.sharing[journeys.APPLICATION], journey)
     try:
         async with asyncio.timeout(2 * RETRY_PERIOD_S):
             visible_fields = await journeys.get_visible_fields(state.journey_grants, DEPARTMENT)
@@ -89,12 +83,12 @@ async def render_journey(request: Request, journey: dict[str, Any], status: int 
     return render(
         request,
         "journey.html",
-        status,
         journey=journey,
         bookings={each["operator"]: each for each in results},
         summary=bookings.get_journey_status(results),
         telephones=journeys.TELEPHONES,
-        has_changed=status == 409,
+        has_arrival_passed=journeys.has_arrival_passed(journey),
+        is_cancellable=is_cancellable(request, journey),
         form_value=journeys.to_form_value(journey),
         prices=[journeys.total_price(journey, offer) for offer in journey["plan"]],
         visible_fields=visible_fields,
@@ -103,36 +97,52 @@ async def render_journey(request: Request, journey: dict[str, Any], status: int 
     )
 
 
-@router.get("/journeys/{number}")
-async def show_journey(request: Request, person: Person, number: str) -> Response:
-    """Show a journey. A draft is shown with the current name and offers."""
-    journey = get_journey(request, number, person)
-    if journey["status"] == "draft":
-        sharing = request.app.state.sharing[journeys.APPLICATION]
-        journey = await journeys.fetch_quote(sharing, journey)
-    return await render_journey(request, journey)
-
-
 @router.post("/journeys/{number}")
 async def book_journey(
-    request: Request, person: Person, number: str, seen: FormField = ""
+    request: Request, _: Translate, person: Person, number: str, seen: FormField = ""
 ) -> Response:
     """Order a draft if its name and prices are unchanged, and send its unconfirmed bookings."""
     state = request.app.state
     store, sharing = state.store, state.sharing[journeys.APPLICATION]
     journey = get_journey(request, number, person)
+    if journeys.has_arrival_passed(journey):
+        return redirect(f"/journeys/{number}")  # which says so
     if journey["status"] == "draft":
         quote = await journeys.fetch_quote(sharing, journey)
         if journeys.to_form_value(quote) != seen or not quote["plan"]:
-            return await render_journey(request, quote, 409)
+            error = _(
+                "Your name or an offer has changed since you opened this page, so nothing was "
+                "booked. Please check the details again."
+            )
+            return reject(request, {"": error}, 409)
         # The order is fixed first, so that every attempt to book sends the same details.
         store.place_order(number, quote["name"], quote["plan"])
     await state.bookings.book(get_journey(request, number, person))
     return redirect(f"/journeys/{number}")
 
 
+def is_cancellable(request: Request, journey: dict[str, Any]) -> bool:
+    """Return whether a part may be booked, and the journey or its cancellation is unfinished."""
+    results = request.app.state.store.find("bookings", journey=journey["journey"])
+    status = bookings.get_journey_status(results)
+    return status == "cancelling" or (
+        status in ("booked", "incomplete") and not journeys.has_ended(journey)
+    )
+
+
+@router.get("/journeys/{number}/cancel")
+async def confirm_cancellation(request: Request, person: Person, number: str) -> Response:
+    """Ask whether to cancel a journey, because that cannot be undone."""
+    journey = get_journey(request, number, person)
+    if not is_cancellable(request, journey):
+        return redirect(f"/journeys/{number}")
+    return render(request, "journey-cancel.html", journey=journey, parts=journeys.PARTS)
+
+
 @router.post("/journeys/{number}/cancel")
 async def cancel_journey(request: Request, person: Person, number: str) -> Response:
     """Cancel a journey with all of its operators."""
-    await request.app.state.bookings.cancel(get_journey(request, number, person))
+    journey = get_journey(request, number, person)
+    if is_cancellable(request, journey):
+        await request.app.state.bookings.cancel(journey)
     return redirect(f"/journeys/{number}")

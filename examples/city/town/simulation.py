@@ -235,7 +235,7 @@ class SimulatedDay:
         with self._counting_failures():
             async with self._browser(self._desk) as browser:
                 pending = _PENDING.findall((await browser.get("/desk")).text)
-                for path in pending[3:]:
+                for path in pending[:-3]:
                     review = (await browser.get(path)).raise_for_status()
                     if 'value="granted"' in review.text:
                         status, reason = "granted", _("Reviewed and approved.")

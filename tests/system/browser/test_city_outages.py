@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
 
-JOURNEY = "day=2030-05-03&nights=2&adults=2&phone=1&parts=room&parts=ticket"
+JOURNEY = f"day={days_ago(-7)}&nights=2&adults=2&phone=5550100&parts=room&parts=ticket"
 PLAN = [
     {"operator": "scenic-park", "part": "ticket", "price": 24},
     {"operator": HOTEL, "part": "room", "price": 68},
@@ -91,6 +91,12 @@ def order_journey(page: Page, town: Town) -> str:
     return number
 
 
+def cancel_journey(page: Page) -> None:
+    press(page, "Cancel the whole journey")
+    check_accessibility(page)
+    press(page, "Yes, cancel everything")
+
+
 def read_statuses(page: Page) -> list[str]:
     """Return the status of the ticket and that of the room."""
     return page.locator(".booking").all_inner_texts()
@@ -124,7 +130,13 @@ def killed(town: Town, node: str) -> Iterator[None]:
 
 
 def test_suggested_resident_is_the_one_whom_the_simulation_leaves_alone(town: Town) -> None:
-    response = httpx2.post(f"{town.app}/sign-in", data={"card": "?"}, trust_env=False, timeout=60)
+    response = httpx2.post(
+        f"{town.app}/sign-in",
+        data={"card": "?"},
+        follow_redirects=True,
+        trust_env=False,
+        timeout=60,
+    )
     assert set(re.findall(r"SYN-\d+", response.text)) == {VISITOR}
 
 
@@ -225,7 +237,7 @@ def test_half_booked_journey_shows_its_room_and_can_be_cancelled(page: Page, tow
     check_accessibility(page)
 
     with suspended(town, HOTEL, PORTAL, "reservations"):
-        press(page, "Cancel the whole journey")
+        cancel_journey(page)
     assert read_statuses(page) == ["Not booked", "Cancellation not confirmed"]
     press_until(page, "Send the cancellation again", "Your journey is cancelled.")
     page.request.post(f"/journeys/{number}")  # from another tab
@@ -273,7 +285,7 @@ def test_unknown_outcome_says_whom_to_ask(page: Page, town: Town) -> None:
     advice = f"call Cloud Valley Hotel on 555 0114 and quote {number}"
     expect(page.locator("[data-part=room]")).to_contain_text(advice)
     expect(page.get_by_role("button", name="Ask again")).to_have_count(0)
-    press(page, "Cancel the whole journey")
+    cancel_journey(page)
     assert read_statuses(page) == ["Cancelled", "Cancelled"]
     assert list_rooms(town, number) == []
 

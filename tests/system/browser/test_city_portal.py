@@ -1,5 +1,6 @@
 """The example portal decides on current data that the user has seen, and grants a benefit once."""
 
+import asyncio
 import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,8 @@ import httpx2
 import pytest
 from city.town.bootstrap import DESK_PASSWORD, Town
 from city.town.members import PORTAL
+from city.town.registers import generate_people
+from city.town.simulation import SimulatedDay
 
 from system.browser.helpers import confirm, expect, find_accessibility_violations
 from system.browser.portal import reload_until
@@ -125,6 +128,8 @@ def test_corrected_value_is_shown_before_it_decides(page: Page, town: Town, pers
     assert find_accessibility_violations(page) == []
     press(page, "Confirm and apply")
     expect(page.locator("h1")).to_contain_text("Refused")
+    page.go_back()
+    expect(page.locator("h1")).to_contain_text("Refused")
 
     set_income(town, person, LOW)
     open_form(page)
@@ -235,6 +240,35 @@ def test_journey_is_booked_under_the_current_name(page: Page, town: Town, person
     expect(page.locator("h1")).to_contain_text("Booked")
     stored = dump_portal_database(town)
     assert "Ada After" in stored and "Ada Before" not in stored
+
+
+def test_back_returns_to_the_health_code_which_needs_a_test_result(page: Page, town: Town) -> None:
+    day = SimulatedDay(town.app, DESK_PASSWORD, generate_people(100), town.steward)
+    asyncio.run(day.declare_emergency(600))
+    page.goto("/health-code")
+    press(page, "Show my code")
+    page.get_by_role("link", name="See what it sees").click()
+    expect(page.locator(".pass")).to_contain_text("Issued by the city")
+    page.go_back()
+    expect(page.locator(".qr")).to_be_visible()
+
+    page.request.post("/sign-in", form={"card": "SYN-999999"})
+    page.goto("/health-code")
+    press(page, "Show my code")
+    expect(page.locator("h1")).to_contain_text("We cannot issue a code.")
+    assert find_accessibility_violations(page) == []
+
+
+def test_sign_in_continues_to_the_site_that_asked_for_it(
+    page: Page, town: Town, person: str
+) -> None:
+    page.context.clear_cookies()
+    page.goto(f"{town[PORTAL].url}/my-data/sign-in")
+    for card in ("SYN-9", person):
+        page.get_by_label("Citizen card number").fill(card)
+        press(page, "Sign in")
+    page.wait_for_url(f"{town[PORTAL].url}/my-data")
+    expect(page.locator("main")).to_contain_text(person)
 
 
 def test_revoked_grant_stops_a_draft(page: Page, town: Town, person: str) -> None:

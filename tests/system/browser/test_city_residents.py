@@ -270,4 +270,4 @@ def test_signing_in_as_another_person_ends_the_pages_of_the_first(
     income_tab.evaluate("dispatchEvent(new Event('focus'))")
     income_tab.wait_for_url(f"{town.app}/")
     form_tab.locator("main button.first").click()  # Playwright sends it no focus event
-    expect(form_tab.locator("h1")).to_contain_text("opened by somebody else")
+    expect(form_tab.get_by_role("alert")).to_contain_text("opened by somebody else")

@@ -568,7 +568,6 @@ def test_every_application_string_has_chinese_translation() -> None:
         texts |= {rule.description for rule in service.rules}
     for path in (APP / "templates").glob("*.html"):
         texts |= set(re.findall(r'_\("(.+?)"[,)]', path.read_text(encoding="utf-8")))
-    texts |= set(re.findall(r'problem = "(.+?)"', (APP / "app.py").read_text(encoding="utf-8")))
     for path in APP.rglob("*.py"):
         for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             match call:

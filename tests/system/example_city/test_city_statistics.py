@@ -1,50 +1,17 @@
 """The portal's own counts of applications, people and certificates saved."""
 
-from collections.abc import Iterator
-from contextlib import closing
-from pathlib import Path
-from typing import Any
-from unittest.mock import MagicMock
-
 import pytest
-from city.app import app
-from city.services import SERVICES
-from city.store import Statistics, Store
+from city.store import Statistics
 from city.town.simulation import list_seen
 from fastapi.testclient import TestClient
 
 from system.example_city.city_figures import read_portal_statistics
-
-TENANT, OWNER, UNKNOWN = "SYN-000001", "SYN-000002", "SYN-000003"
-DESK = "desk"
-
-REGISTERS: dict[str, tuple[dict[str, Any], set[str]]] = {
-    "civil-affairs/residents": ({"registered": True, "born": "2000-01-01"}, {TENANT, OWNER}),
-    "housing/tenancies": ({"rent": 500}, {TENANT}),
-    "tax-office/incomes": ({"income": 0}, {TENANT, OWNER}),
-}
-"""By dataset, an entry and the people who have it."""
-
-
-class FakeSharing:
-    """Serves lookups from `REGISTERS`."""
-
-    async def query(self, dataset: str, *, case: str, where: dict[str, str]) -> MagicMock:
-        row, people = REGISTERS[dataset]
-        result = MagicMock(fields=tuple(row))
-        result.__iter__.return_value = [row] if where["id_number"] in people else []
-        return result
+from system.example_city.fake_portal import DESK, OWNER, TENANT, UNKNOWN, FakePortal
 
 
 @pytest.fixture
-def portal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
-    """The portal with an empty store and without a node."""
-    sharing = dict.fromkeys(SERVICES, FakeSharing())
-    with closing(Store(tmp_path / "app.db")) as store, closing(TestClient(app)) as client:
-        monkeypatch.setenv("DESK", DESK)
-        monkeypatch.setattr(app.state, "sharing", sharing, raising=False)
-        monkeypatch.setattr(app.state, "store", store, raising=False)
-        yield client
+def portal(portal: FakePortal) -> TestClient:
+    return portal.browser
 
 
 def create_draft(portal: TestClient, person: str, service: str) -> str:

@@ -18,7 +18,7 @@ from city.services import SERVICES
 from city.town.__main__ import format_instructions
 from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import PORTAL
-from city.town.registers import generate_people
+from city.town.registers import days_ago, generate_people
 from city.town.simulation import SimulatedDay, list_seen
 from concordat_client import Client, ConcordatError
 from support.town import run_town
@@ -26,7 +26,13 @@ from support.town import run_town
 from node.roles import READER_ROLES
 
 RESIDENTS = generate_people(100, "zh-Hans")
-JOURNEY = {"day": "2030-05-03", "nights": "2", "adults": "2", "parts": "room"}
+JOURNEY = {
+    "day": str(days_ago(-7)),
+    "nights": "2",
+    "adults": "2",
+    "phone": "555 0100",
+    "parts": "room",
+}
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
