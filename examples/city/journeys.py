@@ -151,7 +151,7 @@ def has_arrival_passed(journey: dict[str, Any]) -> bool:
 
 def has_ended(journey: dict[str, Any]) -> bool:
     """Return whether it is too late to cancel a journey."""
-    return date.fromisoformat(journey["day"]) + timedelta(days=journey["nights"]) < get_today()
+    return (get_today() - date.fromisoformat(journey["day"])).days > int(journey["nights"])
 
 
 async def fetch_offers(

@@ -6,7 +6,8 @@ const cookie = `shown_to=${document.body.dataset.shownTo}`;
 function checkUser() {
   const isSameUser = document.cookie.split("; ").includes(cookie);
   document.body.style.visibility = isSameUser && !document.hidden ? "" : "hidden";
-  if (!isSameUser) location.replace("/");
+  // A page also becomes hidden when it is left, and must not replace the next one.
+  if (!isSameUser && !document.hidden) location.replace("/");
 }
 
 document.addEventListener("visibilitychange", checkUser);

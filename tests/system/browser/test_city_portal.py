@@ -244,7 +244,8 @@ def test_journey_is_booked_under_the_current_name(page: Page, town: Town, person
 
 def test_back_returns_to_the_health_code_which_needs_a_test_result(page: Page, town: Town) -> None:
     day = SimulatedDay(town.app, DESK_PASSWORD, generate_people(100), town.steward)
-    asyncio.run(day.declare_emergency(600))
+    with ThreadPoolExecutor(1) as pool:  # Playwright runs an event loop in this thread
+        pool.submit(asyncio.run, day.declare_emergency(600)).result()
     page.goto("/health-code")
     press(page, "Show my code")
     page.get_by_role("link", name="See what it sees").click()

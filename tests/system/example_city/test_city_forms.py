@@ -132,6 +132,15 @@ def test_form_of_an_ended_session_is_kept_for_its_user_alone(
     assert (JOURNEY["phone"] in page.text) == (next_user == TENANT)
 
 
+@pytest.mark.parametrize(("card", "path"), [(OWNER, "/journeys"), (DESK, "/desk/A-1")])
+def test_form_of_another_user_is_refused_and_not_shown(
+    portal: FakePortal, card: str, path: str
+) -> None:
+    shown_to = portal.sign_in(TENANT).cookies["shown_to"]
+    page = portal.sign_in(card).post(path, data=JOURNEY | {"shown_to": shown_to})
+    assert "somebody else" in read_alert(page) and JOURNEY["phone"] not in page.text
+
+
 # Applications and their review.
 
 
@@ -148,6 +157,11 @@ def test_review_reaches_an_official_whose_decision_reaches_the_resident(
     resident = portal.sign_in(TENANT)
     assert "approved" in select(resident.get("/"), f"string(//a[@href='/applications/{number}'])")
     assert "It is in order." in resident.get(f"/applications/{number}").text
+
+
+def test_official_sees_which_rule_would_refuse(portal: FakePortal) -> None:
+    number = ask_for_review(portal, "bus-pass")
+    assert "not met: “You are 65 or older”" in portal.sign_in(DESK).get(f"/desk/{number}").text
 
 
 def test_blank_correction_leaves_the_decision_to_the_rules(portal: FakePortal) -> None:
