@@ -238,6 +238,7 @@ def test_signing_out_of_the_portal_leaves_nothing_on_a_shared_phone(
     phone.locator("[name=card]").wait_for()
     while not phone.url.endswith("/my-data"):
         phone.go_back(wait_until="commit")
+        phone.locator("main").wait_for()  # Chromium cannot go back while it swaps pages
     expect(phone.get_by_role("link", name="Sign in")).to_be_visible()
     other_tab.evaluate("dispatchEvent(new Event('focus'))")  # Playwright keeps all tabs focused
     expect(other_tab.get_by_role("link", name="Sign in")).to_be_visible()
