@@ -39,9 +39,7 @@ def test_delegate_votes_on_proposal(browser: Browser, node: DevConsortium) -> No
     expect(proposal).to_contain_text("Service Desk voted against")
     assert page.url.endswith("/console/consortium")
     same.get_by_role("button", name="Vote against").click()
-    confirm(same)
-    assert same.url.endswith("/console/consortium")
-    assert same.get_by_role("alert").count() == 0
+    expect(same.get_by_role("alert")).to_contain_text("has already cast this vote")
     late.locator("[name=proposal]").evaluate("each => each.value = 'ff'.repeat(32)")
     late.get_by_role("button", name="Vote against").click()
     expect(late.get_by_role("alert")).to_contain_text("Your vote was not counted.")

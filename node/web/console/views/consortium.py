@@ -2,14 +2,15 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
 
 from common.i18n import N_
 from common.terms.proposals import describe_retained_evidence, format_setting, list_action_rows
-from contracts.consortium import SETTINGS
+from contracts.consortium import SETTINGS, find_inactive_department_refusal, get_active_departments
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
+from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number
 from contracts.state import PROPOSALS_LIST
 from ledger.translations import to_translations
@@ -21,6 +22,7 @@ from node.web.console.i18n import Translator
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
 from node.web.console.tables import Cell, Table
+from node.web.handlers.ballots import evaluate_ballot, find_action_refusal, list_ballot_choices
 from node.web.handlers.consortium import cast_ballot, get_consortium, proposal_view
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
@@ -76,6 +78,27 @@ ROLES = {
     "learner": N_("non-voter"),
 }
 """Labels of node roles."""
+
+CLOSED_CAUSES = {
+    "decided": N_("The proposal has already been adopted."),
+    "rejected": N_("The proposal has already been rejected."),
+    "withdrawn": N_("The proposal has been withdrawn."),
+    "open": N_("The proposal has expired."),
+}
+"""Why a proposal with each stored status refuses a ballot."""
+
+
+class OpenProposal(NamedTuple):
+    """A proposal that accepts ballots.
+
+    Attributes:
+        choices: The votes that the user's department can cast here: in favour (True) or against.
+        obstacle: Why its action cannot be carried out at present.
+    """
+
+    proposal: ProposalView
+    choices: list[bool]
+    obstacle: Problem | None
 
 
 class DepartmentTitles:
@@ -152,13 +175,18 @@ class DepartmentTitles:
 
 
 def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageResponse:
-    overview = get_consortium(ctx.department)
+    department = ctx.department
+    overview = get_consortium(department)
     titles = DepartmentTitles(overview.departments, ctx.translator)
-    now_ms = ctx.department.node.ledger_clock.now_ms()
-    with open_snapshot(ctx.department) as view:
+    now_ms = department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
         resident_number = get_resident_number(view)
         undecided = [
-            proposal_view(view, entry, time_ms=now_ms)
+            OpenProposal(
+                proposal_view(view, entry, time_ms=now_ms),
+                list_ballot_choices(department, view, entry, now_ms=now_ms),
+                _find_obstacle(ctx, view, entry, now_ms),
+            )
             for member in overview.departments
             for entry in get_open_proposals(view, member.department, time_ms=now_ms)
         ]
@@ -166,7 +194,8 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
             lambda entry: proposal_view(view, entry, time_ms=now_ms)
         )
         members = _build_members_table(ctx, CellBuilder(ctx, view), overview.departments)
-    undecided.sort(key=lambda entry: -entry.opened_height)
+        is_active = department.name in get_active_departments(view)
+    undecided.sort(key=lambda entry: -entry.proposal.opened_height)
 
     def describe(proposal: ProposalView) -> str:
         return titles.describe_action(proposal.action)
@@ -177,6 +206,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         problem=problem,
         overview=overview,
         open_proposals=undecided,
+        is_active=is_active,
         closed_proposals=closed,
         describe=describe,
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
@@ -221,17 +251,63 @@ def _closed_proposals(view: LedgerView, now_ms: int) -> Iterator[Proposal]:
             yield proposal
 
 
-def _confirm_vote(
-    ctx: PageContext, proposal_id: bytes, approves: bool, warnings: list[str]
-) -> None:
-    """Require confirmation of a vote. Blocks. Raises Problem if there is no such proposal."""
-    overview = get_consortium(ctx.department)
+def _find_obstacle(
+    ctx: PageContext, view: LedgerView, proposal: Proposal, now_ms: int
+) -> Problem | None:
+    refusal = find_action_refusal(ctx.department, view, proposal.action, now_ms=now_ms)
+    return None if refusal is None else Problem("refused", refusal.detail, code=refusal.code)
+
+
+def _explain_refusal(
+    ctx: PageContext, view: LedgerView, proposal: Proposal, refusal: Refusal, now_ms: int
+) -> Problem:
+    """Return a ballot's refusal, with a `cause` that says whom or what it concerns."""
+    if refusal == find_inactive_department_refusal(view, ctx.department.name):
+        cause = N_("Your department cannot vote, because it is not an active member.")
+    elif refusal.code == "proposal-closed":
+        cause = CLOSED_CAUSES[proposal.status]
+    elif refusal.code == "already-voted":
+        cause = N_("Your department has already cast this vote.")
+    elif refusal == find_action_refusal(ctx.department, view, proposal.action, now_ms=now_ms):
+        cause = N_("The vote would adopt the proposal, which cannot be carried out at present.")
+    else:
+        return Problem("refused", refusal.detail, code=refusal.code)
+    return Problem("refused", refusal.detail, code=refusal.code, cause=cause)
+
+
+def _check_vote(ctx: PageContext, proposal_id: bytes, approves: bool, warnings: list[str]) -> bool:
+    """Dry-run a vote, and require its confirmation. Blocks.
+
+    Returns:
+        False if the user has confirmed a vote that is already recorded, as by a double click.
+
+    Raises:
+        Problem: There is no such proposal, or the ledger would refuse the vote.
+    """
+    department = ctx.department
+    overview = get_consortium(department)
     titles = DepartmentTitles(overview.departments, ctx.translator)
-    with open_snapshot(ctx.department) as view:
+    now_ms = department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
         entry = get_proposal(view, proposal_id)
         if entry is None:
             raise Problem("not-found", "")
-        proposal = proposal_view(view, entry, time_ms=ctx.department.node.ledger_clock.now_ms())
+        effect = evaluate_ballot(department, view, entry, approves=approves, now_ms=now_ms)
+        if isinstance(effect, Refusal):
+            recorded = {each.department: each.approves for each in entry.ballots}
+            is_repeated = effect.code in ("already-voted", "proposal-closed")
+            if (
+                "confirmed" in ctx.form
+                and is_repeated
+                and recorded.get(department.name) == approves
+            ):
+                return False
+            raise _explain_refusal(ctx, view, entry, effect, now_ms)
+        if effect == "adopts" and not approves:
+            cause = N_("The proposal has enough votes, so even a vote against would adopt it.")
+            raise Problem("refused", "", cause=cause)
+        proposal = proposal_view(view, entry, time_ms=now_ms)
+        obstacle = _find_obstacle(ctx, view, entry, now_ms)
     require_confirmation(
         ctx,
         "confirm_vote.html",
@@ -240,31 +316,38 @@ def _confirm_vote(
         action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         describe_evidence=partial(describe_retained_evidence, ctx.translator),
         approves=approves,
+        effect=effect,
+        obstacle=obstacle,
         warnings=warnings,
         cancel_url="/console/consortium",
     )
+    return True
 
 
 async def _vote(ctx: PageContext) -> PageResponse:
     """Cast this department's ballot and redirect to the consortium page."""
     if ctx.submitted:
-        proposal_id = str(ctx.form.get("proposal", ""))
+        prefix = str(ctx.form.get("proposal", ""))
         choice = ctx.form.get("approves")
         if choice not in ("yes", "no"):
             raise Problem("invalid-request", LocalizedText("a vote must be in favour or against"))
         options = WriteOptions(wait="certified", dry_run=False, key=None)
         body = VoteBody(approves=choice == "yes")
         try:
-            full_id = await run_sync(
-                lambda: resolve_id(ctx.department, proposal_id, what="proposal")
-            )
+            full_id = await run_sync(lambda: resolve_id(ctx.department, prefix, what="proposal"))
+            proposal_id, warnings = bytes.fromhex(full_id), []
             if "confirmed" not in ctx.form:
-                warnings = await list_voter_warnings(ctx.department, bytes.fromhex(full_id))
-                await run_sync(_confirm_vote, ctx, bytes.fromhex(full_id), body.approves, warnings)
-            await cast_ballot(ctx.department, ctx.token, full_id, body, options)
+                warnings = await list_voter_warnings(ctx.department, proposal_id)
+            check = partial(_check_vote, ctx, proposal_id, body.approves, warnings)
+            try:
+                if await run_sync(check):
+                    await cast_ballot(ctx.department, ctx.token, full_id, body, options)
+            except Problem as problem:
+                # Another record may have come between the dry run and the ballot.
+                if problem.kind != "refused" or await run_sync(check):
+                    raise
         except Problem as problem:
-            if problem.code != "already-voted":  # ignore a double click
-                return await run_sync(_show_consortium, ctx, problem)
+            return await run_sync(_show_consortium, ctx, problem)
     return ctx.redirect("/console/consortium")
 
 

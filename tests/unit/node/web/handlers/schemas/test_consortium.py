@@ -24,7 +24,7 @@ from common.i18n import Language
 from common.terms.proposals import LABELS, list_action_rows
 from common.terms.rows import Row
 from contracts import membership
-from contracts.governance import CastVote, Proposal, Propose
+from contracts.governance import Proposal, Propose
 from contracts.membership import ACTIONS, Action
 from ledger.genesis import EnrolledDepartment, ResidentNumber
 from node.admin.dev import _submit
@@ -163,9 +163,9 @@ def render_page(folder: Path, *decided: Action) -> str:
     return event_loop.run(look())
 
 
-def open_proposal(action: Action, *ballots: CastVote) -> Proposal:
+def open_proposal(action: Action) -> Proposal:
     """Build an open proposal."""
-    return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ballots)
+    return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ())
 
 
 def test_page_renders_proposal_of_every_action(
@@ -173,7 +173,7 @@ def test_page_renders_proposal_of_every_action(
 ) -> None:
     found = [open_proposal(action) for _, action in CASES]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    assert render_page(tmp_path).count("Vote in favour") == len(CASES)
+    assert render_page(tmp_path).count("as agreed") == len(CASES)
 
 
 def test_every_field_of_every_action_has_label() -> None:
@@ -202,6 +202,7 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
         config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department, console_session(department, "delegate") as visit:
             client = Mock(zone=UTC, **{"get.return_value": get_consortium(department).model_dump()})
+            monkeypatch.setattr(consortium, "evaluate_ballot", Mock(return_value="stays-open"))
             for _, action in CASES:
                 proposal = open_proposal(action)
                 monkeypatch.setattr(consortium, "get_open_proposals", Mock(return_value=[proposal]))
@@ -230,17 +231,6 @@ def test_setting_is_shown_unrounded_beside_its_current_value() -> None:
     current = {"settings": {"rules-notice-ms": 48 * 3_600_000}}
     row = list_action_rows(Language("en"), action, current)[-1]
     assert row == Row("Value", "2 days 1 hour", ("Until now: 2 days",))
-
-
-def test_page_offers_repeat_vote_once_proposal_has_enough_votes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This happens when a suspension lowers the quorum."""
-    found = [open_proposal(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
-    monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    page = render_page(tmp_path)
-    assert "The proposal has enough votes." in page
-    assert "Vote in favour" in page
 
 
 def test_page_lists_newest_decisions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
