@@ -85,6 +85,8 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
         summary="Admit Tourism",
         approves=True,
         warnings=[],
+        effect="stays-open",
+        obstacle=None,
         department=str,
         cancel_url="",
         action_rows=lambda action: list_action_rows(Translator("en"), action, None),
