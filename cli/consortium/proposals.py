@@ -35,7 +35,7 @@ from common.number_declaration import (
     patterns_option,
     translations_option,
 )
-from common.terms.proposals import describe_retained_evidence, list_action_rows
+from common.terms.proposals import describe_retained_evidence, list_action_rows, summarize_action
 from contracts.issuers import ACR_PATTERN, ACR_VALUES_MAX, Issuer, issuer_from_json
 from contracts.membership import (
     Action,
@@ -623,9 +623,9 @@ def _print_status(
             (
                 entry["proposal_id"][:16],
                 entry["proposer"],
-                _summarize_action(entry["action"]),
-                f"{entry['status']}: {entry['approvals']} of {entry['needed']} required approvals",
-                format_end(entry["expires_ms"], zone),
+                [entry["action"]["action"], summarize_action(Language("en"), entry)],
+                _describe_status(entry, zone),
+                format_end(entry["expires_ms"], zone) if entry["status"] == "open" else "",
             )
             for entry in proposals
         ],
@@ -688,18 +688,16 @@ def _describe_nodes(department: dict[str, Any]) -> list[str]:
 def _print_proposal(client: Client, proposal: dict[str, Any]) -> None:
     """Print every field of a proposal's action, and the ballots so far."""
     action, is_open = proposal["action"], proposal["status"] == "open"
-    consortium = client.get("/v1/consortium") if is_open else None
     summary = {
         "Action": action["action"],
-        **summarize_rows(list_action_rows(Language("en"), action, consortium)),
+        **summarize_rows(list_action_rows(Language("en"), proposal)),
         "Proposer": proposal["proposer"],
         "Reason": proposal["reason"],
-        "Status": proposal["status"],
-        "Approvals": f"{proposal['approvals']} of {proposal['needed']} required",
-        "Expires": format_end(proposal["expires_ms"], client.zone),
+        "Status": _describe_status(proposal, client.zone),
+        **({"Expires": format_end(proposal["expires_ms"], client.zone)} if is_open else {}),
         "Ballots": [
             f"{ballot['department']}: {'yes' if ballot['approves'] else 'no'}"
-            + ("" if ballot["counts"] else " (does not count)")
+            + ("" if ballot["counts"] or not is_open else " (does not count)")
             for ballot in proposal["ballots"]
         ],
     }
@@ -708,32 +706,14 @@ def _print_proposal(client: Client, proposal: dict[str, Any]) -> None:
         print_wrapped("Confirm the fingerprint with the department by telephone.")
 
 
-def _summarize_action(action: dict[str, Any]) -> str:
-    """Summarize a proposal's action in one line."""
-    arguments = []
-    for name, value in action.items():
-        if name == "action":
-            continue
-        if name == "enrolment":
-            arguments.append(
-                f"{value['department']} {value['nodes'][0]['node_id'][:16]}"
-                if value["nodes"]
-                else value["department"]
-            )
-        elif name == "resident_number":
-            arguments.append(_summarize_number(value))
-        elif name == "translations":
-            arguments += [f"{tag}={title}" for tag, title in value.items()]
-        elif name == "issuer":
-            settings = value | {"acr_values": ",".join(value.get("acr_values", ()))}
-            arguments += [f"{key}={setting}" for key, setting in settings.items() if setting]
-        elif isinstance(value, bool):
-            arguments += [name] if value else []
-        elif isinstance(value, list):
-            arguments += [f"{name} {node_id[:16]}" for node_id in value]
-        else:
-            arguments.append(str(value))
-    return " ".join([action["action"], *arguments])
+def _describe_status(proposal: dict[str, Any], zone: tzinfo) -> str:
+    """The tally is that of today's members, so it says nothing about a closed proposal."""
+    if proposal["status"] == "open":
+        return f"open: {proposal['approvals']} of {proposal['needed']} required approvals"
+    if proposal["status"] == "expired":
+        return f"expired on {format_end(proposal['expires_ms'], zone)}"
+    closed_ms = proposal.get("closed_ms")
+    return f"{proposal['status']}" + (f" on {format_time(closed_ms, zone)}" if closed_ms else "")
 
 
 def _read_json(path: Path) -> Any:

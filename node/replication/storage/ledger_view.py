@@ -172,6 +172,12 @@ class LedgerView:
         """Return the description that a dataset was published with."""
         return reread_description(store_keys.read_document(self.reader.get, dataset.document))
 
+    def find_document(self, digest: bytes) -> bytes | None:
+        """Return a record's document by its SHA-256, or None if the store lacks that record."""
+        if self.reader.get(store_keys.document_key(digest)) is None:
+            return None
+        return store_keys.read_document(self.reader.get, digest)
+
     def read_removed_fields(self, dataset: Dataset) -> tuple[Field, ...]:
         """Return a dataset's removed fields as they were last described, oldest first."""
         fields: list[Field] = []

@@ -1,16 +1,22 @@
 """Describes the consortium's members and proposals, and casts this department's ballots."""
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import asdict
 
+from common.i18n import Language
+from common.terms.proposals import summarize_action
 from contracts import governance
+from contracts.catalogue import get_dataset
 from contracts.consortium import (
     Host,
     Member,
     get_active_departments,
+    get_member,
     get_next_rules,
     get_node,
+    get_record_key,
     get_setting,
     get_supported_rules,
     get_target_voters,
@@ -22,14 +28,18 @@ from contracts.membership import (
     ACTIONS,
     Action,
     AdmitNode,
+    ChangeVoters,
     RenameDepartment,
     ReplaceNode,
     RetireDepartment,
+    RetireNode,
+    RevokeKey,
     action_from_json,
     list_deregistered_issuers,
 )
 from contracts.resident_number import get_resident_number
 from contracts.retained_evidence import find_retained_evidence
+from contracts.state import View
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import SignedEnrolment, open_enrolment
@@ -38,6 +48,7 @@ from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import list_voter_warnings
+from node.web.handlers.proposal_history import ProposalHistory, read_document
 from node.web.handlers.schemas import consortium as models
 from node.web.handlers.schemas.sharing import DryRunResult, WriteResult
 from node.web.handlers.serializers import to_jsonable
@@ -149,17 +160,26 @@ def _next_rules(view: LedgerView) -> models.NextRulesView | None:
     return models.NextRulesView(number=upgrade.number, earliest_ms=earliest_ms)
 
 
+def get_status(proposal: governance.Proposal, *, time_ms: int) -> str:
+    """Return a proposal's status at a Unix time. Unlike the stored one, it can be "expired"."""
+    is_expired = proposal.status == "open" and not governance.is_open(proposal, time_ms=time_ms)
+    return "expired" if is_expired else proposal.status
+
+
 def proposal_view(
-    view: LedgerView, value: governance.Proposal, *, time_ms: int
+    view: LedgerView, value: governance.Proposal, history: ProposalHistory, *, time_ms: int
 ) -> models.ProposalView:
     """Convert a proposal to its response schema, with its status at `time_ms`."""
     votes = tally(view, value)
-    expired = value.status == "open" and time_ms >= value.expires_ms
+    status = get_status(value, time_ms=time_ms)
     active_departments = get_active_departments(view)
     deregistered = list_deregistered_issuers(
         value.action, portal=get_portal(view).department, trusted=get_issuers(view)
     )
-    is_open = governance.is_open(value, time_ms=time_ms)
+    is_open = status == "open"
+    closed_ms = (
+        value.expires_ms if status == "expired" else view.find_block_time(value.decided_height)
+    )
     evidence = None
     if is_open and isinstance(value.action, RetireDepartment):
         name = value.action.department
@@ -169,7 +189,7 @@ def proposal_view(
         proposer=value.proposer,
         action=action_to_json(value.action),
         reason=value.reason,
-        status="expired" if expired else value.status,
+        status=status,
         opened_height=value.opened_height,
         decided_height=value.decided_height,
         expires_ms=value.expires_ms,
@@ -187,7 +207,42 @@ def proposal_view(
         departments=votes.departments,
         ends_consents_of=deregistered if is_open else [],
         retained_evidence=models.RetainedEvidenceView(**evidence._asdict()) if evidence else None,
+        previous=history.find_previous(value, time_ms=time_ms),
+        document=read_document(view, value.action),
+        owners=find_owners(view, value.action),
+        closed_ms=None if is_open else closed_ms,
     )
+
+
+def find_owners(view: View, action: Action) -> dict[str, models.OwnerView]:
+    """Return whose each node and record key is that an action names, even if it has ended."""
+    owners = {}
+    if isinstance(action, RevokeKey) and (key := get_record_key(view, action.key)):
+        owners[action.key.hex()] = models.OwnerView(department=key.department, label=key.holder)
+    node_ids = (*action.joining, *action.leaving) if isinstance(action, ChangeVoters) else ()
+    for node_id in (action.node_id,) if isinstance(action, RetireNode | ReplaceNode) else node_ids:
+        if node := get_node(view, node_id):
+            address = node.description.rpc_address
+            owners[node_id.hex()] = models.OwnerView(department=node.department, label=address)
+    return owners
+
+
+def summarize_proposal(view: LedgerView, language: Language, entry: governance.Proposal) -> str:
+    """Describe a proposal in one sentence, without the values that it replaced. Blocks."""
+    action = entry.action
+    proposal = {
+        "action": action_to_json(action),
+        "status": entry.status,
+        "document": read_document(view, action),
+        "owners": {key: dict(owner) for key, owner in find_owners(view, action).items()},
+    }
+    return summarize_action(language, proposal, partial(get_title, view, language))
+
+
+def get_title(view: View, language: Language, name: str) -> str:
+    """Return the current title of a department or a "publisher/dataset", or else its name."""
+    titled = get_dataset(view, *name.split("/")) if "/" in name else get_member(view, name)
+    return (titled and language.localize(titled)) or name
 
 
 def action_to_json(action: Action) -> dict[str, Any]:

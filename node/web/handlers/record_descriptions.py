@@ -11,21 +11,22 @@ from typing import Any
 from common.i18n import N_, Language
 from contracts.catalogue import get_dataset
 from contracts.exchanges import DenialLine, ReceiptLine, SummaryLine
-from contracts.governance import Propose
+from contracts.governance import Propose, get_proposal
 from contracts.grants import Grant, get_grant
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
-from node.web.handlers.consortium import action_to_json
+from node.web.handlers.consortium import action_to_json, summarize_proposal
 from node.web.handlers.grant_descriptions import get_department_title
+from node.web.handlers.proposal_history import find_closing_record
 from node.web.handlers.schemas.sharing import RecordView
 from node.web.handlers.scope import list_datasets, may_see_grant
 from node.web.handlers.serializers import to_jsonable
 from node.web.tokens import Token
 
 SENTENCES = {
-    "consortium.propose": N_("%(by)s made a proposal to the consortium."),
-    "consortium.ballot": N_("%(by)s voted for a proposal."),
-    "consortium.ballot/against": N_("%(by)s voted against a proposal."),
-    "consortium.withdraw": N_("%(by)s withdrew its proposal."),
+    "consortium.propose": N_("%(by)s proposed: %(proposal)s."),
+    "consortium.ballot": N_("%(by)s voted for the proposal: %(proposal)s."),
+    "consortium.ballot/against": N_("%(by)s voted against the proposal: %(proposal)s."),
+    "consortium.withdraw": N_("%(by)s withdrew its proposal: %(proposal)s."),
     "key.add": N_("%(by)s added a signing key."),
     "key.recover": N_("%(by)s submitted a key recovery for %(other)s."),
     "key.revoke": N_("%(by)s revoked a signing key."),
@@ -36,6 +37,7 @@ SENTENCES = {
     "node.admin-event/node-changed": N_("%(by)s logged a change at its node."),
     "node.admin-event/token-ended": N_("%(by)s revoked or rotated a token."),
     "node.admin-event/exchanges-shown": N_("A user of %(by)s viewed details of exchanges."),
+    "node.admin-event/exchanges-searched": N_("A user of %(by)s searched its exchanges."),
     "node.admin-event/openings-shown": N_("A user of %(by)s opened receipts."),
     "node.admin-event/queries-shown": N_("A user of %(by)s viewed whom receipts are about."),
     "node.admin-event/subject-shown": N_("A user of %(by)s viewed one person’s access log."),
@@ -115,6 +117,13 @@ Placeholders: `by` is the author, `who` the grant's consumer, `what` the dataset
 department that the body names. A batch has its number of `requests`, and its `grants`.
 """
 
+BALLOT_EFFECTS = {
+    "decided": N_("%(sentence)s With this vote, it was adopted."),
+    "rejected": N_("%(sentence)s With this vote, it was rejected."),
+    "open": N_("%(sentence)s This vote did not decide it."),
+}
+"""What follows a ballot's sentence, by the status that it left the proposal in."""
+
 
 def _classify_decision(body: Any) -> str:
     is_partial = getattr(body, "part", None) is not None
@@ -123,9 +132,14 @@ def _classify_decision(body: Any) -> str:
     return "part" if is_partial else ""
 
 
+def _classify_event(body: Any) -> str:
+    is_search = body.act == "exchanges-shown" and not body.about  # it may have found nothing
+    return "exchanges-searched" if is_search else str(body.act)
+
+
 VARIANTS: dict[str, Callable[[Any], str]] = {
     "consortium.ballot": lambda body: "" if body.approves else "against",
-    "node.admin-event": lambda body: body.act,
+    "node.admin-event": _classify_event,
     "document.publish": lambda body: body.kind,
     **dict.fromkeys(
         ("grant.approve", "grant.refuse", "grant.retract", "grant.permit", "grant.forbid"),
@@ -151,11 +165,15 @@ class RecordDescriber:
 
     def summarize(self, record: StoredRecord) -> str:
         """Return a record's sentence, with the current titles of departments and datasets."""
-        kind, body = record.header.kind, record.body
+        _, kind, body = self._language, record.header.kind, record.body
         values = {"by": self._title(record.header.department)}
         if other := getattr(body, "department", None) or getattr(body, "provider", None):
             values["other"] = self._title(other)
-        if hasattr(body, "lines"):
+        proposal = None
+        if kind.startswith("consortium."):
+            proposal = get_proposal(self._view, getattr(body, "proposal_id", record.record_id))
+            values["proposal"] = summarize_proposal(self._view, _, proposal) if proposal else "?"
+        elif hasattr(body, "lines"):
             values |= self._describe_batch(record)
         elif record.grant_ids:
             grant = get_grant(self._view, record.grant_ids[0])
@@ -164,7 +182,14 @@ class RecordDescriber:
         elif datasets := list_datasets(self._view, record.header.department, body):
             values["what"] = self._dataset_title(datasets[0])
         variant = VARIANTS[kind](body) if kind in VARIANTS else ""
-        return self._language(SENTENCES.get(f"{kind}/{variant}", SENTENCES[kind]), **values)
+        sentence = _(SENTENCES.get(f"{kind}/{variant}", SENTENCES[kind]), **values)
+        if proposal is None or kind == "consortium.withdraw":
+            return sentence
+        is_in_block = proposal.decided_height == record.height
+        if is_in_block and find_closing_record(self._view, proposal) == record.record_id:
+            return _(BALLOT_EFFECTS[proposal.status], sentence=sentence)
+        is_ballot = kind == "consortium.ballot"
+        return _(BALLOT_EFFECTS["open"], sentence=sentence) if is_ballot else sentence
 
     def serialize(self, record: StoredRecord) -> RecordView:
         """Convert a record to its response schema, without `raw`."""

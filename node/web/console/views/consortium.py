@@ -1,14 +1,15 @@
 """The consortium page: members, proposals, and this department's ballots."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
 
 from common.i18n import N_
-from common.terms.proposals import describe_retained_evidence, format_setting, list_action_rows
-from contracts.consortium import SETTINGS, find_inactive_department_refusal, get_active_departments
+from common.terms.proposals import describe_retained_evidence, list_action_rows, summarize_action
+from common.terms.rows import Row
+from contracts.consortium import find_inactive_department_refusal, get_active_departments
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number
@@ -23,49 +24,27 @@ from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
 from node.web.console.tables import Cell, Table
 from node.web.handlers.ballots import evaluate_ballot, find_action_refusal, list_ballot_choices
-from node.web.handlers.consortium import cast_ballot, get_consortium, proposal_view
+from node.web.handlers.consortium import cast_ballot, get_consortium, get_title, proposal_view
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.proposal_checks import list_voter_warnings
+from node.web.handlers.proposal_history import ProposalHistory
 from node.web.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
 from node.web.handlers.submit import WriteOptions
 
 CLOSED_MAX = 10
 """Closed proposals per page, newest first."""
 
-ACTIONS = {
-    "admit-department": N_("Admit %(what)s"),
-    "suspend-department": N_("Suspend %(what)s"),
-    "resume-department": N_("Reinstate %(what)s"),
-    "retire-department": N_("Retire %(what)s permanently"),
-    "rename-department": N_("Rename %(what)s to %(title)s"),
-    "admit-node": N_("Admit another node of %(what)s"),
-    "retire-node": N_("Retire a node permanently: %(what)s"),
-    "replace-node": N_("Replace a node of %(what)s"),
-    "change-voters": N_("Change the voters: %(what)s"),
-    "revoke-key": N_("Revoke a record key: %(what)s"),
-    "change-setting": N_("%(what)s: change to %(value)s"),
-    "adopt-document": N_("Adopt the %(what)s"),
-    "upgrade-rules": N_("Upgrade to rules version %(what)s"),
-    "add-issuer": N_("Allow sign-in to My data at %(who)s with %(what)s"),
-    "remove-issuer": N_("Disable sign-in with %(what)s"),
-    "remove-co-approver": N_("Remove %(what)s as a co-approver of %(dataset)s"),
-    "set-resident-number": N_("Declare the resident number: %(what)s"),
+OUTCOMES = {
+    "open": N_("Open until %(day)s"),
+    "decided": N_("Adopted on %(day)s"),
+    "rejected": N_("Rejected on %(day)s"),
+    "withdrawn": N_("Withdrawn on %(day)s"),
+    "expired": N_("Expired on %(day)s"),
 }
-"""Descriptions of proposal actions."""
-
-DOCUMENTS = {
-    "calendar": N_("working-day calendar of %(who)s"),
-    "vocabulary": N_("purposes and legal bases of %(who)s"),
-}
-"""Descriptions of the documents that proposals can adopt."""
 
 STATUSES = {
-    "decided": N_("adopted"),
-    "rejected": N_("rejected"),
-    "withdrawn": N_("withdrawn"),
-    "expired": N_("expired"),
     "active": N_("active"),
     "suspended": N_("suspended"),
     "retired": N_("retired"),
@@ -96,110 +75,78 @@ class OpenProposal(NamedTuple):
         obstacle: Why its action cannot be carried out at present.
     """
 
-    proposal: ProposalView
+    described: DescribedProposal
     choices: list[bool]
     obstacle: Problem | None
 
 
+class DescribedProposal(NamedTuple):
+    """A proposal with its action in one sentence, and in full."""
+
+    proposal: ProposalView
+    summary: str
+    rows: list[Row]
+
+
+def describe_proposals(
+    ctx: PageContext, view: LedgerView
+) -> Callable[[Proposal], DescribedProposal]:
+    """Return a function that describes the proposals of one page. Blocks."""
+    _, history = ctx.translator, ProposalHistory(view, ctx.department.node.genesis)
+    title, now_ms = partial(get_title, view, _), ctx.department.node.ledger_clock.now_ms()
+
+    def describe(entry: Proposal) -> DescribedProposal:
+        proposal = proposal_view(view, entry, history, time_ms=now_ms)
+        members = proposal.model_dump()
+        summary = summarize_action(_, members, title)
+        return DescribedProposal(proposal, summary, list_action_rows(_, members, title))
+
+    return describe
+
+
+def describe_outcome(_: Translator, proposal: ProposalView) -> str:
+    """Say how and when a proposal has ended, or until when it is open."""
+    day = _.format_last_day(proposal.expires_ms)
+    if proposal.status not in ("open", "expired"):
+        day = "?" if proposal.closed_ms is None else _.format_date(proposal.closed_ms)
+    return _(OUTCOMES[proposal.status], day=day)
+
+
 class DepartmentTitles:
-    """Looks up department titles by department name, node id or record key."""
+    """Describes actions where no view of the ledger is at hand."""
 
     def __init__(self, departments: Iterable[MemberView], translator: Translator) -> None:
         self._translator = translator
-        self._titles: dict[str, str] = {}
-        for member in departments:
-            names = (
-                member.department,
-                *member.record_keys,
-                *(node.node_id for node in member.nodes),
-            )
-            title = translator.select(to_translations(member.translations), member.title)
-            self._titles |= dict.fromkeys(names, title or member.department)
-
-    def title(self, name: str) -> str:
-        """Return the department's title. For a node id or key, append its first characters."""
-        title = self._titles.get(name, name[:16])
-        return f"{title} ({name[:8]}…)" if len(name) == 64 else title
-
-    def describe_target(self, action: Mapping[str, Any]) -> str:
-        """Describe the target of a proposal's action."""
-        match action:
-            case {"action": "admit-node" | "replace-node", "enrolment": enrolment}:
-                return self.title(enrolment["department"])
-            case {"enrolment": titled} | {"resident_number": titled}:
-                translations = to_translations(titled["translations"])
-                return self._translator.select(translations, titled["title"])
-            case {"joining": joining, "leaving": leaving}:
-                joined = [f"+ {self.title(key)}" for key in joining]
-                return ", ".join([*joined, *(f"− {self.title(key)}" for key in leaving)])
-            case {"holders": holders}:
-                return ", ".join(map(self.title, holders))
-            case {"url": url}:
-                return str(url)
-        name = next(
-            action[key] for key in ("department", "node_id", "key", "number") if key in action
-        )
-        return self.title(str(name))
+        self._titles = {
+            each.department: translator.select(to_translations(each.translations), each.title)
+            for each in departments
+        }
 
     def describe_action(self, action: Mapping[str, Any]) -> str:
-        """Describe a proposal's action in one sentence."""
-        translator, sentence = self._translator, ACTIONS[action["action"]]
-        match action:
-            case {"cancel": True, "number": number}:
-                return translator(N_("Cancel the upgrade to rules version %(what)s"), what=number)
-            case {"keep_access_log": True}:
-                sentence = N_("Suspend %(what)s, but keep its access log in service")
-            case {"abandon_evidence": True}:
-                sentence = N_("Retire %(what)s permanently, and abandon its evidence")
-            case {"department": name, "title": title, "translations": translations}:
-                new_title = translator.select(to_translations(translations), title)
-                # Once the proposal is adopted, only the ID still tells which department it was.
-                old_title = name if self.title(name) == new_title else self.title(name)
-                return translator(sentence, what=old_title, title=translator.quote(new_title))
-            case {"name": name, "value": value}:
-                setting = translator(SETTINGS[name].meaning) if name in SETTINGS else name
-                return translator(
-                    sentence, what=setting, value=format_setting(translator, name, value)
-                )
-            case {"dataset": name, "publisher": publisher, "department": department}:
-                return translator(
-                    sentence, what=self.title(department), dataset=f"{publisher}/{name}"
-                )
-            case {"portal": portal, "issuer": {"url": url}}:
-                return translator(sentence, who=self.title(portal), what=url)
-            case {"kind": kind, "publisher": publisher}:
-                return translator(
-                    sentence, what=translator(DOCUMENTS[kind], who=self.title(publisher))
-                )
-        return translator(sentence, what=self.describe_target(action))
+        """Describe an open proposal's action in one sentence."""
+        proposal = {"action": action, "status": "open"}
+        return summarize_action(self._translator, proposal, lambda x: self._titles.get(x) or x)
 
 
 def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageResponse:
     department = ctx.department
     overview = get_consortium(department)
-    titles = DepartmentTitles(overview.departments, ctx.translator)
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
-        resident_number = get_resident_number(view)
+        resident_number, describe = get_resident_number(view), describe_proposals(ctx, view)
         undecided = [
             OpenProposal(
-                proposal_view(view, entry, time_ms=now_ms),
+                describe(entry),
                 list_ballot_choices(department, view, entry, now_ms=now_ms),
                 _find_obstacle(ctx, view, entry, now_ms),
             )
             for member in overview.departments
             for entry in get_open_proposals(view, member.department, time_ms=now_ms)
         ]
-        closed = select_page(ctx, "closed", list(_closed_proposals(view, now_ms)), CLOSED_MAX).map(
-            lambda entry: proposal_view(view, entry, time_ms=now_ms)
-        )
+        closed = select_page(ctx, "closed", _list_closed(view, now_ms), CLOSED_MAX).map(describe)
         members = _build_members_table(ctx, CellBuilder(ctx, view), overview.departments)
         is_active = department.name in get_active_departments(view)
-    undecided.sort(key=lambda entry: -entry.proposal.opened_height)
-
-    def describe(proposal: ProposalView) -> str:
-        return titles.describe_action(proposal.action)
-
+    undecided.sort(key=lambda entry: -entry.described.proposal.opened_height)
     return ctx.render(
         "consortium.html",
         status=200 if problem is None else 409,
@@ -208,10 +155,8 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         open_proposals=undecided,
         is_active=is_active,
         closed_proposals=closed,
-        describe=describe,
-        action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
         describe_evidence=partial(describe_retained_evidence, ctx.translator),
-        statuses=STATUSES,
+        describe_outcome=partial(describe_outcome, ctx.translator),
         members=members,
         resident_number=resident_number,
     )
@@ -243,12 +188,10 @@ def _build_members_table(
     return Table("members", _("Members"), columns, rows, shown_max=len(rows))
 
 
-def _closed_proposals(view: LedgerView, now_ms: int) -> Iterator[Proposal]:
-    """Yield the proposals that no longer accept ballots, newest first."""
-    for proposal_id in reversed(view.list_items(PROPOSALS_LIST)):
-        proposal = get_proposal(view, proposal_id)
-        if proposal is not None and not is_open(proposal, time_ms=now_ms):
-            yield proposal
+def _list_closed(view: LedgerView, now_ms: int) -> list[Proposal]:
+    """Return the proposals that no longer accept ballots, newest first."""
+    proposals = (get_proposal(view, each) for each in reversed(view.list_items(PROPOSALS_LIST)))
+    return [each for each in proposals if each and not is_open(each, time_ms=now_ms)]
 
 
 def _find_obstacle(
@@ -285,8 +228,6 @@ def _check_vote(ctx: PageContext, proposal_id: bytes, approves: bool, warnings: 
         Problem: There is no such proposal, or the ledger would refuse the vote.
     """
     department = ctx.department
-    overview = get_consortium(department)
-    titles = DepartmentTitles(overview.departments, ctx.translator)
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
         entry = get_proposal(view, proposal_id)
@@ -306,14 +247,12 @@ def _check_vote(ctx: PageContext, proposal_id: bytes, approves: bool, warnings: 
         if effect == "adopts" and not approves:
             cause = N_("The proposal has enough votes, so even a vote against would adopt it.")
             raise Problem("refused", "", cause=cause)
-        proposal = proposal_view(view, entry, time_ms=now_ms)
+        described = describe_proposals(ctx, view)(entry)
         obstacle = _find_obstacle(ctx, view, entry, now_ms)
     require_confirmation(
         ctx,
         "confirm_vote.html",
-        proposal=proposal,
-        summary=titles.describe_action(proposal.action),
-        action_rows=partial(list_action_rows, ctx.translator, consortium=overview.model_dump()),
+        **described._asdict(),
         describe_evidence=partial(describe_retained_evidence, ctx.translator),
         approves=approves,
         effect=effect,

@@ -10,21 +10,21 @@ from urllib.parse import urlencode
 from msgspec.structs import replace
 
 from common.i18n import N_
-from common.terms.proposals import list_action_rows
+from common.terms.proposals import list_action_rows, summarize_action
 from common.terms.rows import Row
 from contracts.exchanges import Item
-from contracts.governance import Propose
+from contracts.governance import Propose, get_proposal
 from contracts.grants import Grant, GrantRequest, get_grant, intersect_approval
 from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
-from node.web.console.seals import SealedDescriber, Source, cite_record
-from node.web.console.views.consortium import DepartmentTitles
+from node.web.console.seals import SealedDescriber, Source, cite_record, mark_unverified
+from node.web.console.views.consortium import describe_outcome, describe_proposals
 from node.web.console.views.grant_history import extract_terms, get_comment, select_history
 from node.web.console.views.signed_terms import find_requests, list_signed_terms
-from node.web.handlers.consortium import action_to_json, get_consortium
+from node.web.handlers.consortium import action_to_json
 from node.web.handlers.grant_descriptions import list_grant_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
@@ -174,12 +174,15 @@ def _show_record(ctx: PageContext) -> PageResponse:
         requests = find_requests(view, record) if record.header.kind in TERMS_HEADINGS else []
         terms, signed_terms = _list_terms(ctx, view, record, requests)
         sealed = SealedDescriber(view, token, department.name, ctx.translator)
+        summary: str = sealed.mark_summary(record)
+        if record.header.kind.startswith("consortium."):  # its outcome is from the state
+            summary = mark_unverified(serialized.summary)
         return ctx.render(
             "ledger_record.html",
             record=serialized,
             content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
             comment=get_comment(record),
-            summary=sealed.mark_summary(record),
+            summary=summary,
             sources=_list_sources(record_id, record, requests),
             terms=terms,
             signed_terms=signed_terms,
@@ -205,15 +208,8 @@ def _list_terms(
     ctx: PageContext, view: LedgerView, record: StoredRecord, requests: Sequence[StoredRecord]
 ) -> tuple[list[Row], list[Row]]:
     """Describe what a record requests, approves or proposes, with and without the node's state."""
-    if isinstance(record.body, Propose):
-        action = action_to_json(record.body.action)
-        titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
-        names = DepartmentTitles((), ctx.translator)
-        label, rows = ctx._("Proposal"), list_action_rows(ctx.translator, action, None)
-        return (
-            [Row(label, titles.describe_action(action)), *rows],
-            [Row(label, names.describe_action(action)), *rows],
-        )
+    if record.header.kind.startswith("consortium."):
+        return _list_proposal_terms(ctx, view, record)
     requested = extract_terms(requests[-1].body) if requests else None
     if not isinstance(requested, GrantRequest):
         return [], []
@@ -237,6 +233,22 @@ def _list_terms(
         view, ctx.translator, as_signed, terms, time_ms=time_ms, is_pending=False
     )
     return rows, signed
+
+
+def _list_proposal_terms(
+    ctx: PageContext, view: LedgerView, record: StoredRecord
+) -> tuple[list[Row], list[Row]]:
+    """Describe the proposal that a record makes or decides. A ballot signs only its ID."""
+    _, signed = ctx.translator, []
+    entry = get_proposal(view, getattr(record.body, "proposal_id", record.record_id))
+    if isinstance(record.body, Propose):
+        members = {"action": action_to_json(record.body.action)}
+        signed = [Row(_("Proposal"), summarize_action(_, members)), *list_action_rows(_, members)]
+    if entry is None or entry.action != getattr(record.body, "action", entry.action):
+        return signed, signed  # the store was edited
+    proposal, summary, rows = describe_proposals(ctx, view)(entry)
+    outcome = Row(_("Status"), describe_outcome(_, proposal))
+    return [Row(_("Proposal"), summary), outcome, *rows], signed
 
 
 def _list_exchanges(

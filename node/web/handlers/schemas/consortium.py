@@ -327,6 +327,13 @@ class RetainedEvidenceView(BaseModel):
     has_legal_hold: bool
 
 
+class OwnerView(BaseModel):
+    """The department of a node or a record key. `label` is the node's address, or the holder."""
+
+    department: str
+    label: str
+
+
 class ProposalView(BaseModel):
     """A proposal on the ledger.
 
@@ -338,6 +345,13 @@ class ProposalView(BaseModel):
             were adopted now. Empty unless it is open.
         retained_evidence: The evidence that would be lost if an open `retire-department` were
             adopted now. Otherwise null.
+        previous: The members of `action` with the values that it replaces: the current ones while
+            it is open, those just before its adoption, or else those at the time of the proposal.
+            `document` is the earlier document's content. Empty if it replaces nothing.
+        document: The content of the calendar or vocabulary to adopt. Otherwise null.
+        owners: Whose each node and record key is that the action names, by ID.
+        closed_ms: Unix time at which it was decided, rejected or withdrawn, or at which it
+            expired. Null while it is open, or while this node lacks that block.
     """
 
     proposal_id: Hex32
@@ -355,6 +369,10 @@ class ProposalView(BaseModel):
     departments: int
     ends_consents_of: list[str]
     retained_evidence: RetainedEvidenceView | None
+    previous: dict[str, Any]
+    document: dict[str, Any] | None
+    owners: dict[str, OwnerView]
+    closed_ms: int | None
 
 
 class ProposalPage(BaseModel):

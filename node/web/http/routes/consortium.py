@@ -8,10 +8,11 @@ from contracts import governance, keys
 from contracts.governance import Proposal
 from ledger.genesis import RecordKey
 from node.web.handlers import consortium
-from node.web.handlers.consortium import parse_action, proposal_view
+from node.web.handlers.consortium import get_status, parse_action, proposal_view
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import paginate
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_history import ProposalHistory
 from node.web.handlers.schemas import consortium as models
 from node.web.handlers.schemas.sharing import Decision, DryRunResult, WriteResult
 from node.web.handlers.submit import write
@@ -48,10 +49,12 @@ def list_proposals(
     """List the proposals, each with its ballots."""
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
+        history = ProposalHistory(view, department.node.genesis)
 
         def convert(proposal: Proposal) -> models.ProposalView | None:
-            item = proposal_view(view, proposal, time_ms=now_ms)
-            return item if status in (None, item.status) else None
+            if status not in (None, get_status(proposal, time_ms=now_ms)):
+                return None
+            return proposal_view(view, proposal, history, time_ms=now_ms)
 
         items, next_cursor = paginate(department, view.proposals(), cursor, limit, convert)
     return models.ProposalPage(items=items, next=next_cursor)
@@ -66,7 +69,8 @@ def get_proposal(
         state = governance.get_proposal(view, bytes.fromhex(proposal_id))
         if state is None:
             raise Problem("not-found", f"there is no proposal {proposal_id}")
-        return proposal_view(view, state, time_ms=department.node.ledger_clock.now_ms())
+        history = ProposalHistory(view, department.node.genesis)
+        return proposal_view(view, state, history, time_ms=department.node.ledger_clock.now_ms())
 
 
 @router.post("/proposals", status_code=201)

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from cli.consortium.proposals import _summarize_action
 from cli.main import main
 from ledger.signatures import Signer
 
@@ -348,12 +347,3 @@ def test_voter_sees_the_checks_of_an_issuer_before_the_ballot(node: Node) -> Non
     node.answers[f"POST {path}/ballot?dry_run=true"] = {"warnings": ["no auth_time"]}
     shown = run_command(node, "vote", PROPOSAL, "yes")
     assert shown.index("warning: no auth_time") < shown.index("is certified")
-
-
-def test_summary_of_an_issuer_has_every_setting() -> None:
-    issuer = ISSUER | {"person_claim": "email", "represented_claim": "", "acr_values": ["a", "b"]}
-    action = {"action": "add-issuer", "portal": "health", "issuer": issuer}
-    assert _summarize_action(action) == (
-        "add-issuer health url=https://id.example client_id=my-data person_claim=email "
-        "acr_values=a,b"
-    )

@@ -89,6 +89,6 @@ def test_vote_shows_every_title_of_an_enrolment() -> None:
         obstacle=None,
         department=str,
         cancel_url="",
-        action_rows=lambda action: list_action_rows(Translator("en"), action, None),
+        rows=list_action_rows(Translator("en"), {"action": action}),
     )
     assert all(text in page for text in ("<dd>tourism</dd>", "Police", "&lt;b&gt;公安局"))

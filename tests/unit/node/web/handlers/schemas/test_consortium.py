@@ -31,8 +31,9 @@ from node.admin.dev import _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.web.console.views import consortium
-from node.web.handlers.consortium import action_to_json, get_consortium, parse_action, proposal_view
+from node.web.handlers.consortium import action_to_json, parse_action, proposal_view
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_history import ProposalHistory
 from node.web.handlers.schemas.consortium import ActionJson
 from node.web.handlers.serializers import to_jsonable
 
@@ -201,7 +202,8 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
     async def scenario() -> None:
         config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department, console_session(department, "delegate") as visit:
-            client = Mock(zone=UTC, **{"get.return_value": get_consortium(department).model_dump()})
+            client = Mock(zone=UTC)
+            history = ProposalHistory(department.node.view(), department.node.genesis)
             monkeypatch.setattr(consortium, "evaluate_ballot", Mock(return_value="stays-open"))
             for _, action in CASES:
                 proposal = open_proposal(action)
@@ -211,7 +213,7 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
                 form = {"proposal": FIRST.hex(), "approves": "yes"}
                 asked = await visit("/console/consortium/vote", stop_at_confirmation=True, **form)
                 capsys.readouterr()
-                view = proposal_view(department.node.view(), proposal, time_ms=0)
+                view = proposal_view(department.node.view(), proposal, history, time_ms=0)
                 _print_proposal(client, view.model_dump())
 
                 fields = to_jsonable(action)
@@ -228,8 +230,8 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
 
 def test_setting_is_shown_unrounded_beside_its_current_value() -> None:
     action = action_to_json(membership.ChangeSetting("rules-notice-ms", 49 * 3_600_000))
-    current = {"settings": {"rules-notice-ms": 48 * 3_600_000}}
-    row = list_action_rows(Language("en"), action, current)[-1]
+    proposal = {"action": action, "previous": {"value": 48 * 3_600_000}}
+    row = list_action_rows(Language("en"), proposal)[-1]
     assert row == Row("Value", "2 days 1 hour", ("Until now: 2 days",))
 
 
@@ -237,7 +239,7 @@ def test_page_lists_newest_decisions(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(consortium, "CLOSED_MAX", 2)
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
     page = render_page(tmp_path, *days)
-    assert re.findall(r"change to (\d)", page) == ["4", "3"]
+    assert re.findall(r"<b>.*change from (\d to \d)", page) == ["3 to 4", "2 to 3"]
     assert "Showing 1–2 of 3" in page and "closed-page=2" in page
 
 
