@@ -194,8 +194,8 @@ def _join_runs(newer: Record, older: Record) -> Record:
 def ledger_show(url: str, token: str | None, identifier: str, output: Output) -> None:
     """Show a record or a block.
 
-    ID is a block's height, a record's or a grant's ID, or the ID of one of your department's
-    exchanges. An ID may be abbreviated.
+    ID is a block's height, or the ID of a record, a grant, a proposal or any department's exchange.
+    An ID may be abbreviated.
 
     This is the node's word. `concordat audit verify` verifies its ledger.
     """

@@ -3,7 +3,7 @@
 import re
 from itertools import islice
 
-from contracts.state import grant_key, proposal_key, record_key_key
+from contracts.state import grant_key, node_key, proposal_key, record_key_key
 from ledger import store_keys
 from ledger.store_keys import KeyValueReader
 
@@ -12,6 +12,7 @@ PREFIX_LENGTH_MIN = 8
 
 KEY_PREFIXES = {
     "grant": store_keys.state_key(grant_key(b"")),
+    "node": store_keys.state_key(node_key(b"")),
     "proposal": store_keys.state_key(proposal_key(b"")),
     "record key": store_keys.state_key(record_key_key(b"")),
     "record": store_keys.record_key(b""),

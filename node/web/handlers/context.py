@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from anyio import CapacityLimiter
+
 from common.exchange_index import ExchangeIndex
 from common.statistics.anomalies import Alert
 from node.config import Config
@@ -40,6 +42,7 @@ class SharedComponents:
 
     Attributes:
         usage_stats: None if the console is disabled.
+        audit_proof_limiter: Lets one of the large proofs that only auditors get be built at a time.
         reload_lock: Held while the node reloads its configuration.
         reload_sources: Reloads a department's `[sources]`. None while no server is running.
     """
@@ -53,6 +56,7 @@ class SharedComponents:
     witness_client: WitnessClient
     usage_stats: UsageStats | None
     exchange_index: ExchangeIndex
+    audit_proof_limiter: CapacityLimiter = field(default_factory=lambda: CapacityLimiter(1))
     reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     reload_sources: Callable[[DepartmentContext], Awaitable[None]] | None = None
 

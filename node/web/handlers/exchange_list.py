@@ -128,6 +128,22 @@ class ListedExchange(NamedTuple):
         return self.follow_ups.acknowledgement is None or self.status == "disputed"
 
 
+def load_listed_exchange(
+    view: LedgerView, record: StoredRecord, exchange_id: bytes, grant_id: bytes, budget: ScanBudget
+) -> ListedExchange | None:
+    """Return a record's receipt or denial with this ID under a grant, if it has one. Blocks."""
+    time_ms = view.read_block_header(record.height).time_ms
+    for line, items in view.iter_lines(record):
+        for item in items.values() if line.grant_id == grant_id else ():
+            if isinstance(item, Denial) and item.exchange_id == exchange_id:
+                return ListedExchange(record, time_ms, item)
+            if isinstance(item, Receipt) and item.exchange_id == exchange_id:
+                finder = FollowUpFinder(view, grant_id, view.count_leaves(), budget)
+                follow_ups = finder.find(record, [exchange_id])[exchange_id]
+                return ListedExchange(record, time_ms, item, line.mode, follow_ups)
+    return None
+
+
 class ExchangeList(NamedTuple):
     """One page. `older` is the position before which the next one starts, or None at the end."""
 

@@ -3,8 +3,6 @@
 import asyncio
 from contextlib import aclosing, suppress
 
-from anyio import CapacityLimiter
-
 from audit.proofs.build import ExchangeKind, ExchangeProofs, Prover
 from audit.proofs.format import BundleStatement, parse_proof
 from contracts.exchanges import parse_item
@@ -29,7 +27,6 @@ async def prove_exchange(
     kind: ExchangeKind,
     hex_prefix: str,
     *,
-    limiter: CapacityLimiter,
     record_id: bytes | None = None,
     request_key: bytes | None = None,
     wait_ms: int = 0,
@@ -37,7 +34,6 @@ async def prove_exchange(
     """Return the result of `Prover.exchange`, as of a block that follows this call.
 
     Args:
-        limiter: Bounds how many such proofs are built at once.
         wait_ms: How long to wait for the acknowledgement or void of a bundle that has neither.
 
     Raises:
@@ -53,7 +49,7 @@ async def prove_exchange(
 
     async def prove() -> ExchangeProofs:
         await wait_until_certified(department.node)
-        async with limiter:
+        async with department.shared.audit_proof_limiter:
             with as_problem():
                 return await in_thread(prove_from_state, department, build, executor=REQUEST_POOL)
 

@@ -1,19 +1,21 @@
 """Lists and searches the ledger's records, for the Ledger page and `concordat ledger`.
 
-The store has no index by kind, author or exchange ID. Each request therefore scans a bounded range
+The store has no index by kind or author. Each request therefore scans a bounded range
 of leaves, and a list continues from the position at which its previous page ended. Only decisions
-are found at any distance, because the usage statistics have their positions.
+are found at any distance, because the usage statistics have their positions, and exchanges,
+through `common.exchange_index`.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, islice
 
-from common.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
+from common.i18n import N_
+from common.id_prefix import PREFIX_LENGTH_MIN, find_ids
 from common.record_kinds import DECISION_KINDS, ROUTINE_KINDS
-from contracts.consortium import get_node
+from contracts.consortium import get_node, get_record_key
 from contracts.registry import CONTRACTS
 from node.errors import LocalizedText, StatsNotReady
 from node.gateway.exchange.vault.entries import ConsumerEntry, ProviderEntry
@@ -39,10 +41,12 @@ RUN_RECORDS_MAX = 3
 """Number of a run's latest records that are listed with it."""
 
 SCAN_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum bytes of attachments that are searched for an exchange ID."""
+"""Maximum bytes of attachments that are parsed in search of an exchange ID."""
 
-EXCHANGE_PREFIX_LENGTH_MIN = 16
-"""The search takes the first match. IDs start with a time, so shorter prefixes often collide."""
+UNIQUE_PREFIX_LENGTH = 16
+"""An exchange that matches this many digits is the result, even if the search is incomplete."""
+
+_EXCHANGE_KINDS = ("exchange.receipts", "exchange.denials")
 
 KIND_GROUPS = tuple(dict.fromkeys(kind.partition(".")[0] for kind in CONTRACTS))
 """The first parts of the record kinds, such as "grant", each of which selects all its kinds."""
@@ -265,39 +269,61 @@ def describe_block(department: DepartmentContext, view: LedgerView, height: int)
 def search_ledger(department: DepartmentContext, token: Token, text: str) -> SearchResult:
     """Find a block by its height, or a record by an ID or its prefix. Blocks.
 
-    A grant's ID is that of the record that requested it. The ID of one of the department's own
-    exchanges finds the record with its receipt or denial.
+    A grant's or a proposal's ID is that of the record that created it. An exchange's ID finds the
+    record with its receipt, or else with its denial.
 
     Raises:
-        Problem: The text is malformed or ambiguous, or matches nothing that the token may see.
+        Problem: The text is malformed or ambiguous, or matches nothing that the token may see. For
+            a node's ID or a record key, `owner` names its department.
     """
-    prefix = normalize_id(text)
-    length_min = RESTRICTED_PREFIX_LENGTH_MIN if token.is_restricted else PREFIX_LENGTH_MIN
-    is_id = re.fullmatch(f"[0-9a-f]{{{length_min},64}}", prefix) is not None
+    prefix = parse_id(token, text)
     number = re.sub(r"(?i)block|[第区块#,\s]", "", text)  # as the pages print it
     with open_snapshot(department) as view:
         # A long number is an ID without letters, unless there is such a block.
-        if re.fullmatch("[0-9]{1,15}", number) and (not is_id or view.find_block(int(number))):
+        if re.fullmatch("[0-9]{1,15}", number) and (not prefix or view.find_block(int(number))):
             return SearchResult(height=get_block(department, view, int(number)).header.height)
-        if not is_id:
+        if prefix is None:
             detail = LocalizedText(
-                "enter a block number, or at least %(count)s characters of an ID", count=length_min
+                "enter a block number, or at least %(count)s characters of an ID",
+                count=_get_length_min(token),
             )
             raise Problem("invalid-request", detail)
-        results = list(_search_records(department, view, token, prefix))
-        if not results and len(prefix) >= EXCHANGE_PREFIX_LENGTH_MIN:
-            results = list(islice(_search_exchanges(department, view, token, prefix), 1))
-        if len(results) > 1:
-            detail = LocalizedText("several IDs start like this; enter more characters")
-            raise Problem("invalid-request", detail)
-        if results:
+        if results := list(_search_records(department, view, token, prefix)):
+            _check_unique(results)
             return results[0]
-    detail = LocalizedText(
-        "this node found no record, grant or exchange of your department with this ID; for an "
-        "exchange, enter at least 16 characters; an older one is found only if it has a receipt, "
-        "at the node that handled it, and until its retention ends"
-    )
+        _check_not_node_or_key(view, prefix)
+    if result := find_exchange(department, token, prefix):
+        return result
+    detail = LocalizedText("this node found no record, grant, proposal or exchange with this ID")
     raise Problem("not-found", detail)
+
+
+def parse_id(token: Token, text: str) -> str | None:
+    """Return the only ID in a text such as "Receipt 4B79D90A9E517BA2…", in lower case, or None."""
+    ids = re.findall(rf"(?a)\b[0-9a-f]{{{_get_length_min(token)},64}}\b", text.lower())
+    return ids[0] if len(ids) == 1 else None
+
+
+def _get_length_min(token: Token) -> int:
+    return RESTRICTED_PREFIX_LENGTH_MIN if token.is_restricted else PREFIX_LENGTH_MIN
+
+
+def _check_unique(matches: Sized) -> None:
+    if len(matches) > 1:
+        detail = LocalizedText("several IDs start like this; enter more characters")
+        raise Problem("invalid-request", detail)
+
+
+def _check_not_node_or_key(view: LedgerView, prefix: str) -> None:
+    for kind, get_state, text in (
+        ("node", get_node, N_("this is the ID of a node of %(name)s")),
+        ("record key", get_record_key, N_("this is a record key of %(name)s")),
+    ):
+        ids = find_ids(view.reader, prefix, kind=kind)
+        _check_unique(ids)
+        if ids and (state := get_state(view, bytes.fromhex(ids[0]))):
+            detail = LocalizedText(text, name=state.department)
+            raise Problem("not-found", detail, owner=state.department)
 
 
 def _search_records(
@@ -309,43 +335,67 @@ def _search_records(
             yield SearchResult(height=record.height, record_id=record_id)
 
 
-def _search_exchanges(
-    department: DepartmentContext, view: LedgerView, token: Token, prefix: str
-) -> Iterator[SearchResult]:
-    """Yield the receipts and denials with an exchange ID, under the department's own grants."""
+def find_exchange(department: DepartmentContext, token: Token, prefix: str) -> SearchResult | None:
+    """Find the receipt, or else the denial, of any exchange that a token may see. Blocks.
+
+    Any provider can copy an ID. The department's own exchange comes first, and then the earliest.
+
+    Raises:
+        Problem: Several IDs match, or the node cannot tell yet because its index is behind.
+    """
     whole_bytes = bytes.fromhex(prefix[: len(prefix) // 2 * 2])
-    describer = RecordDescriber(view, token, department.name)
-    size = 0
-    for record in islice(_iter_candidates(department, view, whole_bytes), PAGE_ROWS_MAX):
-        attachment = view.find_attachment(record) or b""
-        size += len(attachment)
-        if size > SCAN_BYTES_MAX:
-            return
-        if whole_bytes not in attachment:
-            continue
-        for line, items in view.iter_lines(record):
-            grant = describer.find_grant(record, line.grant_id)
-            if grant is None or department.name not in (grant.consumer, grant.request.provider):
-                continue
-            for exchange_id in (item.exchange_id.hex() for item in items.values() if item):
-                if exchange_id.startswith(prefix):
-                    record_id = record.record_id.hex()
-                    yield SearchResult(
-                        height=record.height, record_id=record_id, exchange_id=exchange_id
-                    )
+    indexed, indexed_count = department.shared.exchange_index.find(whole_bytes)
+    with open_snapshot(department) as view:
+        unindexed = range(view.count_leaves())[indexed_count:]
+        ranges = [range(index, index + 1) for index in indexed]
+        ranges.append(unindexed[-SCAN_LEAVES_MAX:])
+        is_behind = len(unindexed) > SCAN_LEAVES_MAX
+        if is_behind:
+            ranges.insert(0, _locate_own_exchange(department, view, whole_bytes))
+        records = (
+            each for part in ranges for each in view.iter_records(part, kinds=_EXCHANGE_KINDS)
+        )
+        describer = RecordDescriber(view, token, department.name)
+        matches = []
+        for record in _select_mentions(view, records, whole_bytes):
+            for line, items in view.iter_lines(record):
+                grant = describer.find_grant(record, line.grant_id)
+                if grant is None and token.is_restricted:
+                    continue
+                is_own = grant and department.name in (grant.consumer, grant.request.provider)
+                rank = (not is_own, record.header.kind != "exchange.receipts", record.leaf_index)
+                ids = (item.exchange_id.hex() for item in items.values() if item)
+                matches += [(rank, each, record) for each in ids if each.startswith(prefix)]
+    _check_unique({exchange_id for _, exchange_id, _ in matches})
+    if is_behind and (not matches or len(prefix) < UNIQUE_PREFIX_LENGTH):
+        detail = f"this node has indexed {indexed_count} of {unindexed.stop} leaves by exchange ID"
+        raise Problem("index-not-ready", detail, retry_after_ms=10_000)
+    if not matches:
+        return None
+    _, exchange_id, record = min(matches, key=lambda each: each[0])
+    record_id = record.record_id.hex()
+    return SearchResult(height=record.height, record_id=record_id, exchange_id=exchange_id)
 
 
-def _iter_candidates(
-    department: DepartmentContext, view: LedgerView, prefix: bytes
+def _select_mentions(
+    view: LedgerView, records: Iterator[StoredRecord], data: bytes
 ) -> Iterator[StoredRecord]:
-    """Yield the records in which the vault expects an exchange, or else the latest ones."""
-    kinds = ("exchange.receipts", "exchange.denials")
+    """Yield the records whose attachment contains some bytes, until the limits are reached."""
+    size = count = 0
+    for record in records:
+        attachment = view.find_attachment(record) or b""
+        if data in attachment:
+            yield record
+            size, count = size + len(attachment), count + 1
+            if size > SCAN_BYTES_MAX or count == PAGE_ROWS_MAX:
+                return
+
+
+def _locate_own_exchange(department: DepartmentContext, view: LedgerView, prefix: bytes) -> range:
+    """Return the leaves in which the vault expects the receipt of an exchange."""
     match department.vault.entries.find_by_prefix(prefix):
-        case ConsumerEntry(receipt_record=bytes(record_id)):
-            return filter(None, [view.find_record(record_id)])
+        case ConsumerEntry(receipt_record=bytes(id_)) if record := view.find_record(id_):
+            return range(record.leaf_index, record.leaf_index + 1)
         case ProviderEntry(prepared_height=height) if block := view.find_block(height):
-            start = block.record_leaves.stop
-            return view.iter_records(range(start, start + SCAN_LEAVES_MAX), kinds=kinds)
-    return view.iter_records(
-        range(view.count_leaves())[-SCAN_LEAVES_MAX:], kinds=kinds, reverse=True
-    )
+            return range(block.record_leaves.stop, block.record_leaves.stop + SCAN_LEAVES_MAX)
+    return range(0)

@@ -75,7 +75,6 @@ def create_api(node: Node) -> FastAPI:
     )
     app.state.event_feed = events.EventFeed(node)
     app.state.proof_limiter = anyio.CapacityLimiter(1)
-    app.state.audit_proof_limiter = anyio.CapacityLimiter(1)
     app.state.dcat_cache = dcat.DcatCache()
     app.state.openapi_cache = api_docs.OpenApiCache()
     app.state.xroad_index = XRoadIndex()

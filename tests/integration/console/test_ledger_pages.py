@@ -5,6 +5,7 @@ import html
 import re
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import httpx2
 import lxml.html
@@ -13,12 +14,20 @@ from support.api_caller import Caller
 from support.console_client import ConsoleClient, console_session
 from support.grants import grant_seen_by
 from support.node_pair import Pair, catch_up, run
+from unit.contracts.harness import lines_of
 
+from audit.proofs.format import BundleStatement, parse_proof
+from contracts.exchanges import Denial, Denials, Item, Void, Voids
 from contracts.grants import GrantAmend
+from contracts.ledger_reader import NOT_INDEXED
+from ledger.codec import encode
 from node.admin.dev import _submit
+from node.replication.credentials.record_signer import UnsignedRecord
+from node.replication.replica.ports import Accepted
 from node.roles import READER_ROLES, ROLES
 from node.web.console.views import ledger
 from node.web.handlers import ledger_search
+from node.web.handlers.context import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -113,30 +122,93 @@ def test_block_and_record_show_their_links_and_signatures_but_no_openings(tmp_pa
     run(tmp_path, scenario)
 
 
-def test_search_finds_heights_records_grants_and_own_exchanges(
+async def submit_item(pair: Pair, kind: str, body: Any, item: Item) -> None:
+    """Record one of the provider's voids or denials under the pair's grant."""
+    lines = lines_of({pair.grant_id: [item]})
+    unsigned = UnsignedRecord(kind, body(lines), "test", items=(encode(item),))
+    record = pair.provider.signer.build(unsigned)
+    outcome = await pair.provider.node.submit(record.to_bytes(), wait="certified", timeout_s=30)
+    assert isinstance(outcome, Accepted), outcome
+    await catch_up(pair)
+
+
+async def wait_for_index(department: DepartmentContext) -> None:
+    await department.node.read_barrier(timeout_s=10)
+    count = department.node.view().count_leaves()
+    while department.shared.exchange_index.count_leaves() < count:
+        await asyncio.sleep(0.05)
+
+
+def test_search_finds_every_kind_of_id_as_printed_at_every_department(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(pair: Pair) -> None:
         exchange_id, record_id = await look_up(pair)
-        third = Caller(pair.others[0], "auditor")
-        assert await third.status(f"/v1/ledger/search?consistent=true&q={record_id}") == 200
-        assert await third.status(f"/v1/ledger/search?q={exchange_id}") == 404
         monkeypatch.setattr(ledger_search, "SCAN_LEAVES_MAX", 12)
         for _ in range(7):  # the exchange is no longer among the latest records
             await look_up(pair)
-        grant_id = pair.grant_id.hex()
+        grant_id, receipt = pair.grant_id.hex(), f"records/{record_id}?exchange={exchange_id}"
         expected = {
             " Block 2 ": "blocks/2",
-            grant_id: f"records/{grant_id}",
-            f"{record_id[:16].upper()}…": f"records/{record_id}",
-            exchange_id: f"records/{record_id}?exchange={exchange_id}",
-            exchange_id[:17]: f"records/{record_id}?exchange={exchange_id}",
+            grant_id[:8]: f"records/{grant_id}",
+            f"Record {record_id[:16].upper()}…": f"records/{record_id}",
+            exchange_id: receipt,
+            exchange_id[:8]: receipt,
+            f" Receipt {exchange_id[:17].upper()} ": receipt,
         }
-        for department in (pair.provider, pair.consumer):
+        identity = pair.provider.node.identity
+        for department in (pair.provider, pair.consumer, *pair.others):
+            await wait_for_index(department)
             async with console_session(department, "steward") as visit:
                 for text, path in expected.items():
                     page = (await visit(f"/console/ledger?q={text}")).raise_for_status()
                     assert str(page.url).endswith(path)
+                for key in (identity.node_id, identity.record_key):
+                    page = await visit(f"/console/ledger?q=({key.hex()[:8]}…)")
+                    assert "<h2>Registry</h2>" in page.text
+                page = await visit("/console/exchange", search=f" {exchange_id[:16].upper()}")
+                assert ("/bundles/" if department is pair.consumer else receipt) in page.text
+
+        for department, status in ((pair.consumer, 200), (pair.others[0], 503)):
+            monkeypatch.setattr(department.shared.exchange_index, "find", lambda _: NOT_INDEXED)
+            path = f"/v1/ledger/search?q={exchange_id}"
+            assert await Caller(department, "dpo").status(path) == status
+
+    run(tmp_path, scenario, others=("tax-office",))
+
+
+def test_receipt_is_described_truthfully_and_its_bundle_is_for_those_whom_the_api_gives_it(
+    tmp_path: Path,
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        # A provider's receipt for data that it stopped sending, and one with a similar ID.
+        with patch.object(pair.consumer.consumer.acknowledger, "acknowledge"):
+            exchange_id, record_id = await look_up(pair)
+        similar = bytes.fromhex(exchange_id[:8]) + bytes(28)
+        for kind, body, item in (
+            ("voids", Voids, Void(bytes.fromhex(exchange_id), bytes.fromhex(record_id), 1, "lost")),
+            ("denials", Denials, Denial(similar, "service-desk", bytes(32), "busy", 1)),
+        ):
+            await submit_item(pair, f"exchange.{kind}", body, item)
+        third = pair.others[0]
+        await wait_for_index(third)
+        async with console_session(pair.consumer, "auditor") as visit:
+            assert "Sent in part" in (await visit("/console/exchange", search=exchange_id)).text
+            assert "several IDs" in (await visit(f"/console/ledger?q={exchange_id[:8]}")).text
+
+        link = f"/console/ledger/records/{record_id}/bundles/{exchange_id}"
+        role: Any
+        for role in READER_ROLES:
+            is_allowed = (
+                await Caller(third, role).status(f"/v1/exchanges/{exchange_id}/proofs") == 200
+            )
+            async with console_session(third, role, name=role) as visit:
+                page, file = await visit(f"/console/ledger?q={exchange_id[:16]}"), await visit(link)
+            assert "Sent in part" in page.text
+            assert (link in page.text) == file.is_success == is_allowed
+            if is_allowed:
+                bundle = parse_proof(file.content).statement
+                assert isinstance(bundle, BundleStatement) and bundle.void is not None
 
     run(tmp_path, scenario, others=("tax-office",))
 
@@ -166,7 +238,7 @@ def test_invalid_input_is_explained(tmp_path: Path) -> None:
 
 def test_each_role_sees_the_pages_if_the_api_gives_it_the_records(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        assert {page.roles for page in ledger.PAGES} == {READER_ROLES}
+        assert {page.roles for page in ledger.PAGES if "bundles" not in page.path} == {READER_ROLES}
         role: Any
         for role in ROLES:
             status = await Caller(pair.provider, role).status("/v1/records")

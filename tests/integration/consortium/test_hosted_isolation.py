@@ -189,11 +189,11 @@ def test_objects_that_departments_share_are_known() -> None:
     """Before adding one, make sure that it keeps nothing that depends on the department."""
     assert set(APP.state._state) == {
         *("event_feed", "proof_limiter", "dcat_cache", "openapi_cache", "xroad_index"),
-        "audit_proof_limiter",
     }
     assert set(SharedComponents.__dataclass_fields__) == {
         *("node", "outgoing", "issuer_keys", "bulkheads", "health", "witness_client"),
         *("usage_stats", "reload_lock", "reload_sources", "admission", "exchange_index"),
+        "audit_proof_limiter",
     }
 
 

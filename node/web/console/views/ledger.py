@@ -25,6 +25,10 @@ from node.web.console.views.consortium import describe_outcome, describe_proposa
 from node.web.console.views.grant_history import extract_terms, get_comment, select_history
 from node.web.console.views.signed_terms import find_requests, list_signed_terms
 from node.web.handlers.consortium import action_to_json
+from node.web.handlers.downloads import Download
+from node.web.handlers.exchange_follow_ups import COST_MAX, ScanBudget
+from node.web.handlers.exchange_list import ListedExchange, load_listed_exchange
+from node.web.handlers.exchange_proofs import prove_exchange
 from node.web.handlers.grant_descriptions import list_grant_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
@@ -47,6 +51,9 @@ RECORDS_MAX = 25
 
 ITEMS_MAX = 25
 """Maximum number of exchanges on a record's page."""
+
+BUNDLE_ROLES = ("steward", "auditor")
+"""The roles to which the API gives any exchange's bundle."""
 
 KIND_LABELS = {
     "grant": N_("Grants"),
@@ -168,7 +175,7 @@ def _show_record(ctx: PageContext) -> PageResponse:
         serialized = describer.serialize(record)
         grants = {each: describer.find_grant(record, each) for each in record.grant_ids}
         exchanges = _list_exchanges(view, record, grants)
-        exchanges.sort(key=lambda row: row.item.exchange_id.hex() != searched_id)
+        selected = next((x for x in exchanges if x.item.exchange_id.hex() == searched_id), None)
         # The list is empty unless this record created a grant.
         history = select_history(ctx, view, record.record_id, RECORDS_MAX)
         requests = find_requests(view, record) if record.header.kind in TERMS_HEADINGS else []
@@ -191,8 +198,30 @@ def _show_record(ctx: PageContext) -> PageResponse:
             grants=list(filter(None, grants.values())),
             exchanges=select_page(ctx, "exchanges", exchanges, ITEMS_MAX),
             searched_id=searched_id,
+            selected_grant=selected and selected.grant,
+            selected=selected and _load_exchange(view, record, selected),
+            offers_bundle=token.role in BUNDLE_ROLES and not token.datasets,
             history=history.map(describer.serialize),
         )
+
+
+def _load_exchange(
+    view: LedgerView, record: StoredRecord, row: ExchangeRow
+) -> ListedExchange | None:
+    budget = ScanBudget(COST_MAX)
+    return load_listed_exchange(view, record, row.item.exchange_id, row.grant.grant_id, budget)
+
+
+async def _download_bundle(ctx: PageContext) -> PageResponse:
+    """Download the evidence bundle of a receipt in a record. It has no openings."""
+    record_id, exchange_id = ctx.path_params["record_id"], ctx.path_params["exchange_id"]
+    if not all(re.fullmatch("[0-9a-f]{64}", each) for each in (record_id, exchange_id)):
+        raise Problem("not-found", "")
+    proofs = await prove_exchange(
+        ctx.department, ctx.token, "bundle", exchange_id, record_id=bytes.fromhex(record_id)
+    )
+    file_name = f"bundle-{exchange_id[:16]}.json"
+    return ctx.attach(Download(proofs.files[0].encode(), "application/json", file_name))
 
 
 def _list_sources(
@@ -266,4 +295,5 @@ PAGES = (
     WebPage(PATH, _show_ledger, roles=READER_ROLES),
     WebPage(PATH + "/blocks/{height}", _show_block, roles=READER_ROLES),
     WebPage(PATH + "/records/{record_id}", _show_record, roles=READER_ROLES),
+    WebPage(PATH + "/records/{record_id}/bundles/{exchange_id}", _download_bundle, BUNDLE_ROLES),
 )

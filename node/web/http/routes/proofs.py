@@ -82,7 +82,7 @@ async def prove_grant(
 
 @router.get("/grants/{grant_id}/receipts-proof", **produces(BYTES_TYPE))
 async def prove_grant_receipts(
-    department: DepartmentDep, request: Request, token: Auditor, grant_id: GrantPath
+    department: DepartmentDep, token: Auditor, grant_id: GrantPath
 ) -> Response:
     """Get the proof file of all receipts under a grant."""
     check_unscoped(token)
@@ -90,14 +90,13 @@ async def prove_grant_receipts(
     await wait_until_certified(department.node)
     build = partial(prove_from_state, department, lambda prover: prover.receipts(grant))
     with as_problem():
-        data = await run_sync(build, limiter=request.app.state.audit_proof_limiter)
+        data = await run_sync(build, limiter=department.shared.audit_proof_limiter)
     return Response(data, media_type=BYTES_TYPE)
 
 
 @router.get("/exchanges/{exchange_id}/proofs", **produces(BYTES_TYPE))
 async def prove_exchange(
     department: DepartmentDep,
-    request: Request,
     token: Auditor,
     exchange_id: Annotated[str, Path(pattern=f"^[0-9a-f]{{{PREFIX_LENGTH_MIN},64}}$")],
     kind: Annotated[ExchangeKind, Query(description="what each file proves")] = "bundle",
@@ -118,7 +117,6 @@ async def prove_exchange(
         token,
         kind,
         exchange_id,
-        limiter=request.app.state.audit_proof_limiter,
         record_id=None if record_id is None else bytes.fromhex(record_id),
         request_key=None if request_key is None else bytes.fromhex(request_key),
         wait_ms=wait_ms,

@@ -157,7 +157,7 @@ def search_ledger(
 ) -> SearchResult:
     """Find a block by its height, or a record by its ID, a grant's ID or an exchange ID.
 
-    IDs may be abbreviated. Only the department's own exchanges are found.
+    IDs may be abbreviated. An exchange's ID finds its receipt or denial, whatever its parties.
     """
     return ledger_search.search_ledger(department, token, q)
 
