@@ -29,7 +29,8 @@ async def log_data_access(
 ) -> None:
     """Write an audit record for an access to personal data, and wait until it is certified.
 
-    Call this before returning the data.
+    Call this once the data is at hand, even if a search found none, and before returning it. The
+    log then has no access that was refused or failed, and lacks none that revealed anything.
 
     Args:
         act: The event type, as in `contracts.admin_events.AdminEvent`.

@@ -1,8 +1,11 @@
 """Finds the past exchanges that this node requested, and logs who was shown them."""
 
 import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 
+from common.id_prefix import normalize_id
 from contracts.grants import get_grant
 from ledger.timestamps import format_time
 from node.gateway.exchange.vault.entries import ConsumerEntry
@@ -12,9 +15,11 @@ from node.system.threads import REQUEST_POOL, in_thread
 from node.web.handlers.access_logging import log_data_access
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.ledger_search import find_exchange, parse_id
 from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem, explain_failure
 from node.web.handlers.schemas.exchanges import ExchangePage, ExchangeSummary
+from node.web.handlers.schemas.sharing import SearchResult
 from node.web.handlers.scope import check_scope
 from node.web.tokens import Token
 
@@ -45,6 +50,47 @@ async def list_exchanges(
     secret = (case, actor, [_sensitive_values(item) for item in page.items])
     await log_data_access(department, token, reason, act="exchanges-shown", secret=secret)
     return page
+
+
+async def look_up_exchanges(
+    department: DepartmentContext, token: Token, text: str, *, limit: int, reason: str
+) -> tuple[ExchangePage, SearchResult | None]:
+    """Search for a case number, or else for an exchange's ID, and log the search once.
+
+    Returns:
+        The exchanges that this node requested. If there is none, also where the ledger has an
+        exchange with this ID.
+
+    Raises:
+        Problem: The ID is ambiguous or outside the token's scope, or the search was not logged.
+    """
+
+    def search() -> tuple[ExchangePage, SearchResult | None, bytes | None]:
+        page = search_exchanges(department, token, text, None, after=b"", limit=limit)
+        prefix = parse_id(token, text)
+        # The digits within a case number such as "A-20270131" are no ID.
+        if page.items or page.next or prefix is None or prefix != normalize_id(text):
+            return page, None, None
+        exchange_id = prefix
+        if len(prefix) < 64 and (found := find_exchange(department, token, prefix)):
+            exchange_id = found.exchange_id or ""
+        if len(exchange_id) < 64:
+            return page, None, None
+        try:
+            page.items.append(load_exchange(department, token, exchange_id)[0])
+        except Problem as problem:
+            if problem.kind not in ("no-openings", "retention-ended"):
+                raise
+            return page, find_exchange(department, token, exchange_id), None
+        return page, None, bytes.fromhex(exchange_id)
+
+    await department.vault.ready()
+    page, elsewhere, about = await in_thread(search, executor=REQUEST_POOL)
+    secret = (None if about else text, [_sensitive_values(item) for item in page.items])
+    await log_data_access(
+        department, token, reason, act="exchanges-shown", about=about, secret=secret
+    )
+    return page, elsewhere
 
 
 def search_exchanges(
@@ -133,17 +179,30 @@ async def get_exchange(
     department: DepartmentContext, token: Token, exchange_id: str, reason: str = ""
 ) -> ExchangeSummary:
     """Get one exchange that this node requested, with the blindings that open its receipt."""
+    async with reveal_exchange(department, token, exchange_id, reason) as summary:
+        return summary
+
+
+@asynccontextmanager
+async def reveal_exchange(
+    department: DepartmentContext, token: Token, exchange_id: str, reason: str
+) -> AsyncIterator[ExchangeSummary]:
+    """Yield an exchange to build a response from, and log the access unless that fails.
+
+    Raises:
+        Problem: The token may not see the exchange, or the access could not be logged.
+    """
     await department.vault.ready()
     summary, is_own = await in_thread(
         load_exchange, department, token, exchange_id, executor=REQUEST_POOL
     )
+    yield summary
     if not is_own:
         about = bytes.fromhex(exchange_id)
         secret = _sensitive_values(summary)
         await log_data_access(
             department, token, reason, act="exchanges-shown", about=about, secret=secret
         )
-    return summary
 
 
 def _sensitive_values(summary: ExchangeSummary) -> tuple[object, ...]:

@@ -22,11 +22,12 @@ RETRY_AFTER_MS = 3_000
 async def find_consents(
     department: DepartmentContext, token: Token, search: ConsentSearch
 ) -> tuple[list[ConsentEntry], bool]:
-    """Log the access, and return a person's consents and whether that is all. Raises Problem."""
+    """Return a person's consents and whether that is all, once it is logged. Raises Problem."""
     check_unscoped(token)
     numbers = _parse_numbers(department, search)
+    found = await department.consent.lookup.list_for(numbers)
     await log_data_access(department, token, search.reason, act="consents-shown")
-    return await department.consent.lookup.list_for(numbers)
+    return found
 
 
 def _parse_numbers(department: DepartmentContext, search: ConsentSearch) -> set[str]:

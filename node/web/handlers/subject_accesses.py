@@ -35,13 +35,14 @@ async def find_subject_accesses(
     *,
     dataset: str | None,
 ) -> FoundAccesses:
-    """Log the access, and return all retained accesses to a person's data. Raises Problem."""
+    """Return all retained accesses to a person's data, once that is logged. Raises Problem."""
     check_unscoped(token)
-    await log_data_access(department, token, reason, act="subject-shown")
     try:
-        return await department.access_logs.history.find(identifiers, dataset=dataset)
+        found = await department.access_logs.history.find(identifiers, dataset=dataset)
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None
+    await log_data_access(department, token, reason, act="subject-shown")
+    return found
 
 
 async def audit_subject_accesses(
@@ -53,11 +54,12 @@ async def audit_subject_accesses(
     *,
     dataset: str | None,
 ) -> SubjectAccesses:
-    """Log the access, and return one period's accesses with their proofs. Raises Problem."""
-    await log_data_access(department, token, reason, act="subject-shown")
+    """Return one period's accesses with their proofs, once that is logged. Raises Problem."""
     try:
-        return await department.access_logs.history.audit_subject(
+        found = await department.access_logs.history.audit_subject(
             identifier, period, dataset=dataset
         )
     except SourceUnavailable as error:
         raise Problem("busy", str(error), retry_after_ms=RETRY_AFTER_MS) from None
+    await log_data_access(department, token, reason, act="subject-shown")
+    return found

@@ -1,16 +1,15 @@
 """The exchange page: the timeline of an exchange or of a case's exchanges, with remedies."""
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
-from node.replication.storage.ledger_view import StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.web.handlers.context import DepartmentContext
-from node.web.handlers.exchange_follow_ups import COST_MAX, FollowUpFinder, ScanBudget
-from node.web.handlers.exchange_history import get_exchange, list_exchanges
+from node.web.handlers.exchange_follow_ups import COST_MAX, FollowUps, ScanBudget
+from node.web.handlers.exchange_history import look_up_exchanges
+from node.web.handlers.exchange_list import ListedExchange, load_listed_exchange
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.exchanges import ExchangeSummary
@@ -26,29 +25,32 @@ class ExchangeTimeline:
     Attributes:
         receipt_ms: When the provider signed the receipt.
         certified_ms: Time of the receipt's block.
-        end_ms: Time of the block with the consumer's acknowledgement or the provider's void.
-        void_reason: Empty unless the receipt was voided.
+        end_ms: Time of the block with the consumer's acknowledgement, or else the provider's void.
         is_search_complete: Whether all records that could contain the outcome were scanned.
-        record: The record with the receipt.
+        listed: What the ledger says about the receipt.
     """
 
     summary: ExchangeSummary
     receipt_ms: int | None = None
     certified_ms: int | None = None
     end_ms: int | None = None
-    void_reason: str = ""
     is_search_complete: bool = True
-    record: StoredRecord | None = None
+    listed: ListedExchange | None = None
 
 
 async def _show_exchanges(ctx: PageContext) -> PageResponse:
     """Look up an exchange or a case. The lookup is logged on the ledger, so it requires a POST."""
     summaries: Sequence[ExchangeSummary] = ()
-    has_more, problem = False, None
+    has_more, elsewhere, problem = False, None, None
     search, reason = (str(ctx.form.get(name, "")).strip() for name in ("search", "reason"))
     if ctx.submitted and search:
         try:
-            summaries, has_more = await _look_up(ctx, search, reason)
+            if errors := ctx.text_errors(search=200, reason=500):
+                raise invalid_form(errors)
+            page, elsewhere = await look_up_exchanges(
+                ctx.department, ctx.token, search, limit=SHOWN_MAX, reason=reason
+            )
+            summaries, has_more = page.items, page.next is not None
         except Problem as error:
             problem = error
     timelines = [
@@ -61,29 +63,12 @@ async def _show_exchanges(ctx: PageContext) -> PageResponse:
         problem=problem,
         timelines=timelines,
         has_more=has_more,
+        elsewhere=elsewhere,
         gaps=await run_sync(ctx.department.vault.restore_state.list_gaps) if ctx.submitted else [],
         search=search or ctx.query.get("id", ""),
         reason=reason,
         display_name=ctx.display_name,
     )
-
-
-async def _look_up(
-    ctx: PageContext, search: str, reason: str
-) -> tuple[Sequence[ExchangeSummary], bool]:
-    """Return the exchanges for an id or case, and whether there are more. Raises Problem."""
-    department, token = ctx.department, ctx.token
-    if errors := ctx.text_errors(search=200, reason=500):
-        raise invalid_form(errors)
-    if not re.fullmatch("[0-9a-f]{64}", search):
-        page = await list_exchanges(department, token, case=search, limit=SHOWN_MAX, reason=reason)
-        return page.items, page.next is not None
-    try:
-        return [await get_exchange(department, token, search, reason)], False
-    except Problem as problem:
-        if problem.kind != "no-openings":
-            raise
-        return [], False
 
 
 def _build_timeline(
@@ -102,16 +87,18 @@ def _build_timeline(
             return ExchangeTimeline(summary)
         exchange_id, grant_id = bytes.fromhex(summary.exchange_id), bytes.fromhex(summary.grant_id)
         budget = ScanBudget(COST_MAX // timeline_count)
-        finder = FollowUpFinder(view, grant_id, view.count_leaves(), budget)
-        follow_ups = finder.find(record, [exchange_id])[exchange_id]
-        end = follow_ups.void or follow_ups.acknowledgement
+        listed = load_listed_exchange(view, record, exchange_id, grant_id, budget)
+        if listed is None:  # this node lacks the attachment
+            time_ms = view.read_block_header(record.height).time_ms
+            listed = ListedExchange(record, time_ms, None, "", FollowUps(is_search_complete=False))
+        follow_ups = listed.follow_ups
+        end = follow_ups.acknowledgement or follow_ups.void
         return ExchangeTimeline(
             summary,
-            record=record,
+            listed=listed,
             receipt_ms=record.header.created_ms,
-            certified_ms=view.read_block_header(record.height).time_ms,
+            certified_ms=listed.time_ms,
             end_ms=None if end is None else view.read_block_header(end.record.height).time_ms,
-            void_reason="" if follow_ups.void is None else follow_ups.void.item.reason,
             is_search_complete=end is not None or follow_ups.is_search_complete,
         )
 

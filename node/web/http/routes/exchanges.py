@@ -126,21 +126,21 @@ async def get_bundle(
         return await build_bundle_response(
             department, request, exchange, record_id, signature=entry.request_signature
         )
-    summary = await exchange_history.get_exchange(department, token, exchange_id, reason)
-    if not isinstance(entry, ConsumerEntry) or entry.receipt_record is None:
-        if summary.failure is None:
-            raise Problem("no-openings", "the exchange is in progress, or its result was lost")
-        raise Problem("not-found", f"exchange {exchange_id} has no receipt")
-    if not summary.height and department.node.genesis.predecessor is not None:
-        raise Problem(
-            "not-found",
-            f"the receipt of exchange {exchange_id} is not in this node's ledger; it may have been "
-            "left behind on a predecessor ledger",
+    async with exchange_history.reveal_exchange(department, token, exchange_id, reason) as summary:
+        if not isinstance(entry, ConsumerEntry) or entry.receipt_record is None:
+            if summary.failure is None:
+                raise Problem("no-openings", "the exchange is in progress, or its result was lost")
+            raise Problem("not-found", f"exchange {exchange_id} has no receipt")
+        if not summary.height and department.node.genesis.predecessor is not None:
+            raise Problem(
+                "not-found",
+                f"the receipt of exchange {exchange_id} is not in this node's ledger; it may have "
+                "been left behind on a predecessor ledger",
+            )
+        openings = build_bundle_openings(entry)
+        return await build_bundle_response(
+            department, request, exchange, entry.receipt_record, openings
         )
-    openings = build_bundle_openings(entry)
-    return await build_bundle_response(
-        department, request, exchange, entry.receipt_record, openings
-    )
 
 
 @router.get("/{exchange_id}/rows")
