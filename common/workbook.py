@@ -63,5 +63,10 @@ def render_workbook(sheets: Iterable[Sheet], *, created: datetime) -> bytes:
 
 
 def render_csv(sheet: Sheet) -> bytes:
-    """Render a sheet without its notes (RFC 4180), with the byte order mark that Excel needs."""
-    return "".join(map(format_csv_row, (sheet.headings, *sheet.rows))).encode("utf-8-sig")
+    """Render a sheet (RFC 4180), with the byte order mark that Excel needs.
+
+    Any notes come first, each in a row of its own, and an empty row ends them.
+    """
+    padding = [None] * (len(sheet.headings) - 1)
+    notes = [(note, *padding) for note in (*sheet.notes, "")] if sheet.notes else []
+    return "".join(map(format_csv_row, (*notes, sheet.headings, *sheet.rows))).encode("utf-8-sig")

@@ -40,7 +40,9 @@ def build_access_report(
     titles = {name: load_field_titles(view, name, _) for name in datasets}
     accesses = {each.access_id: each for each in found.accesses}  # identifiers may share one
     rows = [
-        _describe(view, grants[each.grant_id], format_time(each.time_ms), each.terms, titles, _)
+        _describe(
+            view, grants[each.grant_id], format_time(each.time_ms, _.zone), each.terms, titles, _
+        )
         for each in sorted(accesses.values(), key=lambda each: -each.time_ms)
         if each.grant_id in grants
     ]
@@ -130,7 +132,7 @@ def _iter_untagged(view: LedgerView, grant: Grant, _: Language) -> Iterator[str]
     }
     for text, count in counts.items():
         if count:
-            yield text % {"count": count, "time": format_time(grant.exported_ms)}
+            yield text % {"count": count, "time": format_time(grant.exported_ms, _.zone)}
 
 
 def _describe(
@@ -169,7 +171,7 @@ def _describe(
 def _list_notes(view: LedgerView, provider: str, _: Language, *, now_ms: int) -> list[str]:
     return [
         _("%(name)s states that other departments accessed its data as listed, as of %(time)s.")
-        % {"name": get_department_title(view, provider, _), "time": format_time(now_ms)},
+        % {"name": get_department_title(view, provider, _), "time": format_time(now_ms, _.zone)},
         _(
             "Accesses whose retention period has ended, or whose disclosure is deferred by law, "
             "are never listed. This sentence is in every report."

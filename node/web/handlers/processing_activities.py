@@ -2,7 +2,8 @@
 
 from typing import Literal
 
-from common.i18n import Language
+from common.i18n import N_, Language
+from common.workbook import Sheet
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download, render_sheet
 from node.web.handlers.grant_descriptions import iter_grants
@@ -26,4 +27,8 @@ def get_processing_record(
     with open_snapshot(department) as view:
         grants = select_activities(view, iter_grants(view, name), now_ms=now_ms)
         sheet = build_processing_record(view, name, grants, translator, now_ms=now_ms)
+    if file_format == "csv":  # programs expect the headings in the first line
+        notes = " ".join(sheet.notes)
+        rows = [(*row, notes) for row in sheet.rows]
+        sheet = Sheet(sheet.title, (), (*sheet.headings, translator(N_("Notes"))), rows)
     return render_sheet(sheet, f"processing-activities-{name}.{file_format}", now_ms=now_ms)

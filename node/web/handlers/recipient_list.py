@@ -55,6 +55,8 @@ def build_recipient_list(
         rows.append(row)
     headings = (_("Recipient"), _("Data"), _("Purpose"), _("Reason"), _("Disclosure"), _("Grant"))
     notes = _list_notes(found, _) + describe_scope(view, provider, found, grants, _)
+    title, time = get_department_title(view, provider, _), format_time(now_ms, _.zone)
+    notes.insert(0, _("Recipients of data from %(name)s, as of %(time)s.", name=title, time=time))
     return Sheet(_("Recipients to notify"), notes, headings, sorted(rows))
 
 
@@ -65,7 +67,7 @@ def _describe_releases(
     names = sorted({name for each in releases for name in each.terms.fields})
     return _("Accessed %(fields)s, last on %(time)s.") % {
         "fields": _(", ").join(titles.get(name, name) for name in names),
-        "time": format_time(max(each.time_ms for each in releases)),
+        "time": format_time(max(each.time_ms for each in releases), _.zone),
     }
 
 
@@ -79,7 +81,7 @@ def _iter_possible_releases(
         text = _("Copied the dataset, last on %(time)s.")
         if grant.voided:  # the state does not say which exchanges failed
             text = _("Requested a copy of the dataset, last on %(time)s.")
-        yield text % {"time": format_time(grant.exported_ms)}
+        yield text % {"time": format_time(grant.exported_ms, _.zone)}
     has_untagged_queries = not dataset.needs_tags and grant.exchanges > grant.exports
     if grant.calls or has_untagged_queries or grant.grant_id in found.unopened:
         yield _("Some accesses cannot be attributed to a person.")
@@ -91,7 +93,7 @@ def _describe_disclosure(grant: Grant, _: Language, *, now_ms: int) -> str:
     if is_disclosed(grant, now_ms):
         return _("Not deferred")
     return _("Deferred until %(time)s. Do not tell the person.") % {
-        "time": format_time(grant.disclosed_from_ms)
+        "time": format_time(grant.disclosed_from_ms, _.zone)
     }
 
 

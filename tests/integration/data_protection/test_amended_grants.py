@@ -86,7 +86,8 @@ def test_access_report_does_not_apply_new_terms_to_earlier_exchanges(tmp_path: P
         async with console_session(pair.provider, "dpo") as visit:
             report = await visit("/console/data-protection", copy="person", download="csv", **form)
             recipients = await visit("/console/data-protection", copy="officer", **form)
-        after, before, export = csv.DictReader(io.StringIO(report.text))
+        table = report.text.partition("\r\n,,,,,,\r\n")[2]  # after the notes
+        after, before, export = csv.DictReader(io.StringIO(table))
         assert "born" in export["Fields"].lower()
         assert export["Purpose"] == "Research and development"
         assert export["Legal basis"] == "Legal obligation"

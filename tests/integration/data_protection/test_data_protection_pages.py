@@ -63,7 +63,7 @@ async def read_persons_copies(visit: ConsoleClient) -> list[str]:
     table = await visit(HOME, copy="person", download="csv", **FORM)
     assert table.headers["content-type"].startswith("text/csv")
     copies = (sections, await download_workbook(visit, "person"), table.text)
-    return [re.sub("as of [^<]+", "", each) for each in copies]
+    return [re.sub("as of [^<\r]+", "", each) for each in copies]
 
 
 def test_persons_copy_lists_her_accesses_and_is_unchanged_by_a_deferred_grant(
@@ -93,6 +93,30 @@ def test_persons_copy_lists_her_accesses_and_is_unchanged_by_a_deferred_grant(
                 assert "The search was incomplete" in await download_workbook(visit, "officer")
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_every_download_says_whose_it_is_when_it_was_made_and_what_it_lacks(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        node = pair.provider.node
+        console = replace(node.config.console, time_zone="Asia/Shanghai")
+        node.config = replace(node.config, console=console)
+        await exchange_for_case(pair, ADA, case="hers")
+        await export(pair, pair.grant_id)
+        history = pair.provider.access_logs.history
+        with_gaps = replace(await history.find([ADA]), unopened={pair.grant_id})
+        async with console_session(pair.provider, "dpo") as visit:
+            with patch.object(history, "find", return_value=with_gaps):
+                files = [await download_workbook(visit, copy) for copy in ("person", "officer")]
+                files.append((await visit(HOME, copy="person", download="csv", **FORM)).text)
+            activities = (await visit(f"{HOME}/processing?download=csv")).text
+        for file in files:
+            for text in (ADA, "Registry states", "report is incomplete", "supervisory authority"):
+                assert text in file
+        assert "Controller (a): Registry" in activities and "Generated on" in activities
+        for file in (*files, activities):
+            assert set(re.findall(r"UTC[-+:\d]*", file)) == {"UTC+08:00"}
+
+    run(tmp_path, scenario)
 
 
 def test_officers_copy_lists_exactly_the_recipients(tmp_path: Path) -> None:

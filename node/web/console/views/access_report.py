@@ -1,6 +1,6 @@
 """The page on which a data protection officer creates a person's access report.
 
-Each copy or download submits the form again, and is logged on the ledger before the search starts.
+Each copy or download submits the form again, and is logged on the ledger before it is shown.
 """
 
 import re
@@ -143,7 +143,11 @@ def _render_report(ctx: PageContext, request: _ReportRequest, found: FoundAccess
             "access_report.html", request=request, sheets=sheets, has_matches=bool(found.accesses)
         )
     subject = request.kind.title + language(": ") + ", ".join(request.identifiers)
-    sheets = [replace(sheet, notes=[subject, *sheet.notes]) for sheet in sheets]
+    empty = ctx._("No accesses were found under these numbers.")
+    sheets = [
+        replace(sheet, notes=[subject, *sheet.notes, *([] if sheet.rows else [empty])])
+        for sheet in sheets
+    ]
     if request.is_for_officer:
         content = render_workbook(sheets, created=to_datetime(now_ms))
         return ctx.attach(Download(content, XLSX, "access-report-officer-only.xlsx"))
