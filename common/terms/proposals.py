@@ -175,8 +175,8 @@ def list_action_rows(
 ) -> list[Row]:
     """Return every field of an action, with the values that it replaces or the rules it adds."""
     action, previous = proposal["action"], dict(proposal.get("previous", {}))
-    captions = {"open": N_("Until now"), "decided": N_("Before")}
-    caption = _(captions.get(proposal.get("status", "open"), N_("When it was proposed")))
+    captions = {"open": _("Until now"), "decided": _("Before")}
+    caption = captions.get(proposal.get("status", "open"), _("When it was proposed"))
 
     def name_department(name: str) -> str:
         return name if title(name) == name else f"{title(name)} ({name})"

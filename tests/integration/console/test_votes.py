@@ -1,6 +1,7 @@
 """The Consortium page offers the votes that the ledger accepts, and says what each will do."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -38,10 +39,10 @@ class City:
     def __init__(self, departments: dict[str, DepartmentContext]) -> None:
         self.departments = departments
 
-    async def submit(self, author: str, kind: str, body: Format, **options: bytes) -> bytes:
+    async def submit(self, author: str, kind: str, body: Format) -> bytes:
         """Write a record, and wait until every node has executed it."""
         department = self.departments[author]
-        record = department.signer.build(UnsignedRecord(kind, body, "test", **options))
+        record = department.signer.build(UnsignedRecord(kind, body, "test"))
         outcome = await department.node.submit(record.to_bytes(), wait="certified", timeout_s=60)
         assert isinstance(outcome, Accepted), outcome
         await self.catch_up()
@@ -147,6 +148,15 @@ def test_vote_is_not_offered_if_the_voter_is_suspended_or_the_action_impossible(
         await city.check_refused("housing", overtaken, "yes", "cannot be carried out at present")
         assert await city.list_buttons("housing", overtaken) == ["no"]
         assert "already in effect" in read_text(await city.vote("housing", overtaken, "no"))
+
+        await city.propose(RenameDepartment("tax", "Treasury"), "housing")
+        closed = read_text(await city.visit("tax", "/console/consortium"), "//*[@id='closed']")
+        assert re.findall(r"(Rename [\w ]+“[\w ]+”) Adopted on \d", closed) == [
+            "Rename Revenue Office to “Treasury”",
+            "Rename Tax Office to “Revenue Office”",
+        ]
+        ledger = read_text(await city.visit("tax", "/console/ledger"))
+        assert "to “Treasury”. With this vote, it was adopted." in ledger
 
         waiting = await city.propose(ChangeSetting("decide-days-open", 2), "housing")
         await city.propose(SuspendDepartment("tax"), "housing")

@@ -4,6 +4,7 @@ import re
 from typing import Any
 
 import pytest
+from support.viewed_scenario import ViewedScenario
 
 from common.i18n import LOCALES, Language
 from contracts.registry import CONTRACTS
@@ -19,11 +20,11 @@ from unit.contracts.golden import golden_ledger
 
 @pytest.fixture(scope="module")
 def ledger() -> Any:
-    return golden_ledger()
+    return golden_ledger(ViewedScenario())
 
 
 def summarize(ledger: Any, kind: str, language: str = "en") -> list[str]:
-    describer = RecordDescriber(ledger.state, Token("a", "auditor", "", 0), "", Language(language))
+    describer = RecordDescriber(ledger.view, Token("a", "auditor", "", 0), "", Language(language))
     leaves = [leaf for leaf in ledger.leaves if isinstance(parse_any_leaf(leaf), RecordLeaf)]
     records = [StoredRecord(parse_leaf(leaf), 1, 0) for leaf in leaves]
     return [describer.serialize(each).summary for each in records if each.header.kind == kind]
