@@ -32,7 +32,7 @@ def _describe_calendar(_: Language, calendar: Mapping[str, Any]) -> dict[str, Va
 
 def _describe_vocabulary(_: Language, vocabulary: Mapping[str, Any]) -> dict[str, Value]:
     values = {_("Title"): Value(_.quote(vocabulary["title"]), vocabulary["title"])}
-    details = {}
+    details: dict[str, Mapping[str, Any]] = {}
     for label, name in ((_("Purposes"), "purposes"), (_("Legal bases"), "legal_bases")):
         terms = vocabulary[name]
         titles = _join(_, (_.format_term(term["name"]) for term in terms))

@@ -227,12 +227,10 @@ def find_owners(view: View, action: Action) -> dict[str, models.OwnerView]:
     return owners
 
 
-def summarize_proposal(view: LedgerView, language: Language, entry: governance.Proposal) -> str:
-    """Describe a proposal in one sentence, without the values that it replaced. Blocks."""
-    action = entry.action
+def summarize_proposal(view: LedgerView, language: Language, action: Action) -> str:
+    """Describe an action in one sentence, without the values that it replaced. Blocks."""
     proposal = {
         "action": action_to_json(action),
-        "status": entry.status,
         "document": read_document(view, action),
         "owners": {key: dict(owner) for key, owner in find_owners(view, action).items()},
     }

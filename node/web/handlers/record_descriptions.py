@@ -172,7 +172,8 @@ class RecordDescriber:
         proposal = None
         if kind.startswith("consortium."):
             proposal = get_proposal(self._view, getattr(body, "proposal_id", record.record_id))
-            values["proposal"] = summarize_proposal(self._view, _, proposal) if proposal else "?"
+            action = getattr(body, "action", proposal and proposal.action)
+            values["proposal"] = summarize_proposal(self._view, _, action) if action else "?"
         elif hasattr(body, "lines"):
             values |= self._describe_batch(record)
         elif record.grant_ids:

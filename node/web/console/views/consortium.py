@@ -1,6 +1,6 @@
 """The consortium page: members, proposals, and this department's ballots."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -115,16 +115,21 @@ def describe_outcome(_: Translator, proposal: ProposalView) -> str:
 class DepartmentTitles:
     """Describes actions where no view of the ledger is at hand."""
 
-    def __init__(self, departments: Iterable[MemberView], translator: Translator) -> None:
+    def __init__(self, departments: Sequence[MemberView], translator: Translator) -> None:
         self._translator = translator
         self._titles = {
             each.department: translator.select(to_translations(each.translations), each.title)
             for each in departments
         }
+        self._owners = {
+            key: {"department": each.department}
+            for each in departments
+            for key in (*each.record_keys, *(node.node_id for node in each.nodes))
+        }
 
     def describe_action(self, action: Mapping[str, Any]) -> str:
         """Describe an open proposal's action in one sentence."""
-        proposal = {"action": action, "status": "open"}
+        proposal = {"action": action, "status": "open", "owners": self._owners}
         return summarize_action(self._translator, proposal, lambda x: self._titles.get(x) or x)
 
 
@@ -213,6 +218,9 @@ def _explain_refusal(
         cause = N_("Your department has already cast this vote.")
     elif refusal == find_action_refusal(ctx.department, view, proposal.action, now_ms=now_ms):
         cause = N_("The vote would adopt the proposal, which cannot be carried out at present.")
+        return Problem(
+            "refused", refusal.detail, code=refusal.code, cause=cause, is_about_action=True
+        )
     else:
         return Problem("refused", refusal.detail, code=refusal.code)
     return Problem("refused", refusal.detail, code=refusal.code, cause=cause)
