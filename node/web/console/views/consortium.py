@@ -226,8 +226,8 @@ def _explain_refusal(
     return Problem("refused", refusal.detail, code=refusal.code, cause=cause)
 
 
-def _check_vote(ctx: PageContext, proposal_id: bytes, approves: bool, warnings: list[str]) -> bool:
-    """Dry-run a vote, and require its confirmation. Blocks.
+def _is_vote_due(ctx: PageContext, proposal_id: bytes, approves: bool, warnings: list[str]) -> bool:
+    """Return whether to cast a vote, after a dry run and the user's confirmation. Blocks.
 
     Returns:
         False if the user has confirmed a vote that is already recorded, as by a double click.
@@ -285,13 +285,13 @@ async def _vote(ctx: PageContext) -> PageResponse:
             proposal_id, warnings = bytes.fromhex(full_id), []
             if "confirmed" not in ctx.form:
                 warnings = await list_voter_warnings(ctx.department, proposal_id)
-            check = partial(_check_vote, ctx, proposal_id, body.approves, warnings)
+            is_due = partial(_is_vote_due, ctx, proposal_id, body.approves, warnings)
             try:
-                if await run_sync(check):
+                if await run_sync(is_due):
                     await cast_ballot(ctx.department, ctx.token, full_id, body, options)
             except Problem as problem:
                 # Another record may have come between the dry run and the ballot.
-                if problem.kind != "refused" or await run_sync(check):
+                if problem.kind != "refused" or await run_sync(is_due):
                     raise
         except Problem as problem:
             return await run_sync(_show_consortium, ctx, problem)
