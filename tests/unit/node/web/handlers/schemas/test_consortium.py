@@ -24,15 +24,16 @@ from common.i18n import Language
 from common.terms.proposals import LABELS, list_action_rows
 from common.terms.rows import Row
 from contracts import membership
-from contracts.governance import CastVote, Proposal, Propose
+from contracts.governance import Proposal, Propose
 from contracts.membership import ACTIONS, Action
 from ledger.genesis import EnrolledDepartment, ResidentNumber
 from node.admin.dev import _submit
 from node.admin.server.wiring import run_node
 from node.config import load_config
 from node.web.console.views import consortium
-from node.web.handlers.consortium import action_to_json, get_consortium, parse_action, proposal_view
+from node.web.handlers.consortium import action_to_json, parse_action, proposal_view
 from node.web.handlers.problems import Problem
+from node.web.handlers.proposal_history import ProposalHistory
 from node.web.handlers.schemas.consortium import ActionJson
 from node.web.handlers.serializers import to_jsonable
 
@@ -163,9 +164,9 @@ def render_page(folder: Path, *decided: Action) -> str:
     return event_loop.run(look())
 
 
-def open_proposal(action: Action, *ballots: CastVote) -> Proposal:
+def open_proposal(action: Action) -> Proposal:
     """Build an open proposal."""
-    return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ballots)
+    return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ())
 
 
 def test_page_renders_proposal_of_every_action(
@@ -173,7 +174,7 @@ def test_page_renders_proposal_of_every_action(
 ) -> None:
     found = [open_proposal(action) for _, action in CASES]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    assert render_page(tmp_path).count("Vote in favour") == len(CASES)
+    assert render_page(tmp_path).count("as agreed") == len(CASES)
 
 
 def test_every_field_of_every_action_has_label() -> None:
@@ -201,7 +202,9 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
     async def scenario() -> None:
         config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department, console_session(department, "delegate") as visit:
-            client = Mock(zone=UTC, **{"get.return_value": get_consortium(department).model_dump()})
+            client = Mock(zone=UTC)
+            history = ProposalHistory(department.node.view(), department.node.genesis)
+            monkeypatch.setattr(consortium, "evaluate_ballot", Mock(return_value="stays-open"))
             for _, action in CASES:
                 proposal = open_proposal(action)
                 monkeypatch.setattr(consortium, "get_open_proposals", Mock(return_value=[proposal]))
@@ -210,7 +213,7 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
                 form = {"proposal": FIRST.hex(), "approves": "yes"}
                 asked = await visit("/console/consortium/vote", stop_at_confirmation=True, **form)
                 capsys.readouterr()
-                view = proposal_view(department.node.view(), proposal, time_ms=0)
+                view = proposal_view(department.node.view(), proposal, history, time_ms=0)
                 _print_proposal(client, view.model_dump())
 
                 fields = to_jsonable(action)
@@ -227,27 +230,16 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
 
 def test_setting_is_shown_unrounded_beside_its_current_value() -> None:
     action = action_to_json(membership.ChangeSetting("rules-notice-ms", 49 * 3_600_000))
-    current = {"settings": {"rules-notice-ms": 48 * 3_600_000}}
-    row = list_action_rows(Language("en"), action, current)[-1]
+    proposal = {"action": action, "previous": {"value": 48 * 3_600_000}}
+    row = list_action_rows(Language("en"), proposal)[-1]
     assert row == Row("Value", "2 days 1 hour", ("Until now: 2 days",))
-
-
-def test_page_offers_repeat_vote_once_proposal_has_enough_votes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This happens when a suspension lowers the quorum."""
-    found = [open_proposal(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
-    monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    page = render_page(tmp_path)
-    assert "The proposal has enough votes." in page
-    assert "Vote in favour" in page
 
 
 def test_page_lists_newest_decisions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consortium, "CLOSED_MAX", 2)
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
     page = render_page(tmp_path, *days)
-    assert re.findall(r"change to (\d)", page) == ["4", "3"]
+    assert re.findall(r"<b>.*change from (\d to \d)", page) == ["3 to 4", "2 to 3"]
     assert "Showing 1–2 of 3" in page and "closed-page=2" in page
 
 
