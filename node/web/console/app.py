@@ -445,6 +445,7 @@ class Console:
             iso_day=translator.format_iso_date,
             label=translator.format_label,
             last_day=translator.format_last_day,
+            minute=translator.format_minute,
             modes=translator.format_modes,
             row_filter=translator.format_row_filter,
             localize=translator.localize,

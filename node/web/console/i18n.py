@@ -59,6 +59,10 @@ class Translator(Language):
         time_of_day = format_time(local_time, "medium", locale=self.locale)
         return self._join(self.format_date(time_ms), f"{time_of_day} {format_zone(local_time)}")
 
+    def format_minute(self, time_ms: int) -> str:
+        """Format a time for residents, without seconds. The page must name the zone once."""
+        return self._join(self.format_date(time_ms), self.format_time(time_ms))
+
     def format_date(self, time_ms: int) -> str:
         """Format a date with its year."""
         return format_date(self._to_local(time_ms), "medium", locale=self.locale)

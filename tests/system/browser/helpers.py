@@ -124,6 +124,8 @@ _READ_EVIDENCE_JS = """() => {
     const main = document.querySelector("main").cloneNode(true);
     // A chart's axis, a deadline's calendar leaf and the hours in an alert rule are no evidence.
     main.querySelectorAll("svg, .day.due, #rules, pre, script").forEach((each) => each.remove());
+    // A page for residents names its zone once, and leaves out seconds.
+    if (main.querySelector("#time-zone")) main.querySelectorAll("time").forEach((x) => x.remove());
     main.querySelectorAll("*").forEach((each) => each.append(" "));
     return main.textContent;
 }"""

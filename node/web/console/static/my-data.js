@@ -1,15 +1,21 @@
 // Verifies that a data subject's access log is complete, and that the page displays the verified log.
 
 import { classifyError, fetchText, load, matches } from "./proofs.js";
-import { formatTime } from "./times.js";
+import { formatMinute } from "./times.js";
 
 const DAY_MS = 86_400_000;
 
 const status = document.getElementById("check");
 const print = document.getElementById("print");
 
+/** Shows the statuses and reasons that belong to a result of the check. */
 function showState(state) {
-  for (const item of status.children) item.hidden = item.dataset.state !== state;
+  for (const item of status.querySelectorAll("[data-state]")) item.hidden = !item.dataset.state.split(" ").includes(state);
+  status.dataset.result = state;
+  if (["gaps", "invalid", "unconfirmed", "unavailable"].includes(state)) {
+    document.getElementById("no-accesses")?.remove();
+    document.getElementById("no-entries")?.removeAttribute("hidden");
+  }
 }
 
 function showProgress(share) {
@@ -19,7 +25,8 @@ function showProgress(share) {
 /** Shows the time of the trust anchor, on which the verdict depends. */
 function showAnchor({ time_ms: time }) {
   const anchor = document.getElementById("anchor");
-  anchor.textContent = anchor.textContent.replace("{time}", formatTime(time));
+  const [before, after] = anchor.textContent.split("{time}");
+  anchor.replaceChildren(before, Object.assign(document.createElement("time"), { textContent: formatMinute(time) }), after);
   anchor.hidden = false;
 }
 
@@ -86,6 +93,19 @@ function matchesScope({ identifiers, uncovered }) {
   return isSamePerson && Object.keys(uncovered).every((name) => named.includes(name));
 }
 
+const countUnopened = ({ providers }) => providers.reduce((sum, provider) => sum + provider.unopened, 0);
+
+/** Returns how complete the proof shows the log to be. The page adds the gaps that no proof shows. */
+function assessCompleteness(facts) {
+  if (facts.has_all_lookups) return facts.is_complete ? "complete" : "limited";
+  const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
+  if (facts.is_whole || isNew) return "valid";
+  // No proof shows that an exchange was interrupted, so the page lists those among its reasons.
+  const interrupted = marked("interrupted").reduce((sum, count) => sum + Number(count), 0);
+  const hasNoGap = facts.providers.every((each) => each.is_whole && each.is_current && !each.differing.length);
+  return hasNoGap && countUnopened(facts) <= interrupted ? "limited" : "gaps";
+}
+
 async function check() {
   showState("checking");
   try {
@@ -97,28 +117,13 @@ async function check() {
     const grants = await readGrants(accessLog);
     const comparisons = [matchesAccesses, matchesNotices, matchesPeriods, matchesScope];
     if (!comparisons.every((compare) => compare(facts, grants))) return showState("invalid");
-    // The portal also knows of departments that are late with their index, which no proof shows.
-    const isPartial = "partial" in status.dataset;
-    const complete = document.getElementById("complete");
-    if (facts.is_whole && Number(complete.dataset.until) > facts.until_ms) return showState("invalid");
-    complete.hidden = !facts.has_all_lookups || isPartial;
-    const unopenedCount = facts.providers.reduce((sum, provider) => sum + provider.unopened, 0);
+    const state = assessCompleteness(facts);
+    if (state !== "gaps" && Number(status.dataset.until) > facts.until_ms) return showState("invalid");
     const unopened = document.getElementById("unopened");
-    unopened.hidden = !unopenedCount;
-    unopened.textContent = unopened.textContent.replace("{unopened}", unopenedCount);
-    const isConfirmed = facts.providers.every((provider) => provider.confirmed.length);
-    document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
+    unopened.hidden = state !== "gaps" || !countUnopened(facts);
+    unopened.textContent = unopened.textContent.replace("{unopened}", countUnopened(facts));
     showAnchor(result.anchor);
-    // The page of a new period says that there is no log yet.
-    const isNew = facts.providers.every((provider) => !provider.until_ms && provider.is_current);
-    // No proof shows that an exchange was interrupted, so the page lists those beside this result.
-    const interrupted = [...document.querySelectorAll("[data-interrupted]")].reduce((sum, each) => sum + Number(each.dataset.interrupted), 0);
-    const hasNoGap = facts.providers.every((each) => each.is_whole && each.is_current && !each.differing.length);
-    if (!facts.is_whole && !isNew && !(hasNoGap && unopenedCount && unopenedCount <= interrupted)) {
-      document.getElementById("incomplete").hidden = false;
-      document.getElementById("no-accesses")?.remove();
-    }
-    return showState((facts.is_whole || isNew) && !isPartial ? "valid" : "partial");
+    return showState(state);
   } catch (error) {
     if (error.code !== "unconfirmed") return showState(classifyError(error));
     showAnchor(error.values.anchor);

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Container, Sequence
 from typing import NamedTuple
 
-from contracts.calendars import DAY_MS, MINUTE_MS
+from contracts.calendars import DAY_MS
 from contracts.catalogue import Description
 from contracts.grants import Emergency, get_grant
 from node.errors import LocalizedText
@@ -37,18 +37,19 @@ class AccessRow(NamedTuple):
     Attributes:
         number: Index in `_list_entries`.
         fields: Descriptions of the fields that were read.
-        emergency: Set if the access was made under an emergency grant.
+        marks: What makes the access an exception, as named in `my_data_macros.html`.
     """
 
     number: int
     access: AccessLogEntry
     fields: list[str]
-    emergency: Emergency | None
+    marks: tuple[str, ...]
 
     @property
     def claim(self) -> list[object]:
         """What the browser compares with the proof."""
-        return claim_access(self.access, is_emergency=self.emergency is not None)
+        is_emergency = "emergency" in self.marks or "unjustified" in self.marks
+        return claim_access(self.access, is_emergency=is_emergency)
 
 
 class NoticeRow(NamedTuple):
@@ -78,12 +79,12 @@ def _render_access_log(
 ) -> PageResponse:
     """Render one period of the access log. Blocks."""
     access_log = stored.to_view()
-    rows = _describe_fields(ctx, _list_entries(access_log))
-    exchanges = [row for row in rows if row.access.kind == "exchange"]
+    entries = _list_entries(access_log)
+    violations = consents.find_violations(entries)
+    rows = _describe_accesses(ctx, entries, violations)
     missing = [item for item in access_log.providers if item.missing and not item.index]
     codes = {item.missing.code for item in missing if item.missing}
     awaits_first_index = access_log.cutoff_ms is None and codes <= {"index-pending"}
-    violations = consents.find_violations(access_log.entries)
     own_views = [item for item in access_log.entries if item.kind == "lookup"]
     # Every provider logs a view, so keep each day's largest entry.
     by_count = sorted(own_views, key=lambda item: item.count)
@@ -99,9 +100,8 @@ def _render_access_log(
         missing_consents=consents.missing,
         violations=violations,
         declined_grant=consents.find_declined(ctx.query.get("declined", "")),
-        groups=group_accesses([row for row in exchanges if row.access.proven], violations),
+        lines=group_accesses([row for row in rows if row.access.kind == "exchange"]),
         recent=access_log.recent,
-        recent_groups=group_accesses([row for row in exchanges[::-1] if not row.access.proven], ()),
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
         awaits_first_index=awaits_first_index,
@@ -134,8 +134,14 @@ def _load_descriptions(
         }
 
 
-def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:
-    """Replace field names with their descriptions from the dataset. Blocks."""
+def _describe_accesses(
+    ctx: PageContext, accesses: Sequence[AccessLogEntry], violations: Container[int]
+) -> list[AccessRow]:
+    """Put each access's fields into words, and mark the exceptions. Blocks.
+
+    Args:
+        violations: The indexes of the accesses that followed the withdrawal of a consent.
+    """
     descriptions = _load_descriptions(ctx, accesses)
     with open_snapshot(ctx.department) as view:
         grant_ids = {access.grant_id for access in accesses}
@@ -145,31 +151,42 @@ def _describe_fields(ctx: PageContext, accesses: Sequence[AccessLogEntry]) -> li
         description = descriptions[access.provider, access.dataset]
         fields = list_meanings(description, access.fields, ctx.translator)
         grant = grants[access.grant_id]
-        rows.append(AccessRow(number, access, fields, None if grant is None else grant.emergency))
+        emergency = None if grant is None else grant.emergency
+        marks = list_marks(access, emergency, is_violation=number in violations)
+        rows.append(AccessRow(number, access, fields, marks))
     return rows
 
 
-def group_accesses(rows: Sequence[AccessRow], violations: Container[int]) -> list[list[AccessRow]]:
-    """Group accesses by consumer, purpose and minute, and keep their order.
+def list_marks(
+    access: AccessLogEntry, emergency: Emergency | None, *, is_violation: bool
+) -> tuple[str, ...]:
+    """Return what sets an access apart from an ordinary one, the most serious first."""
+    review = None if emergency is None else emergency.review
+    is_unjustified = review is not None and review.verdict == "unjustified"
+    applies = {
+        "violation": is_violation,
+        "unjustified": is_unjustified,
+        "emergency": emergency is not None and not is_unjustified,
+        "refused": access.consent == "missing",
+        "failed": access.outcome == "failed" and access.consent != "missing",
+        "reported": access.reported,
+        "search": access.mode == "search",
+    }
+    return tuple(name for name, is_set in applies.items() if is_set)
 
-    A group's warning applies to all of its accesses, so those with different warnings stay apart.
 
-    Args:
-        violations: The numbers of the accesses that followed the withdrawal of a consent.
+def group_accesses(rows: Sequence[AccessRow]) -> list[list[AccessRow]]:
+    """Return the list's lines: one for each department and reason, all newest first.
+
+    A line's marks apply to all of its accesses, so an exception never joins ordinary accesses.
+    Neither does a write, whose line says where the data went.
     """
-    groups: dict[tuple[object, ...], list[AccessRow]] = defaultdict(list)
-    for row in rows:
-        access, emergency = row.access, row.emergency
-        review = emergency.review if emergency else None
-        warnings = (
-            access.consent == "missing",
-            row.number in violations,
-            emergency is not None,
-            review is not None and review.verdict == "unjustified",
-        )
-        minute = access.time_ms // MINUTE_MS
-        groups[minute, access.consumer, access.purpose, access.description, warnings].append(row)
-    return list(groups.values())
+    lines: dict[tuple[object, ...], list[AccessRow]] = defaultdict(list)
+    for row in sorted(rows, key=lambda row: -row.access.time_ms):
+        access = row.access
+        write = (access.dataset_name, access.named_in_request) if access.mode == "write" else None
+        lines[access.consumer, access.purpose, access.description, row.marks, write].append(row)
+    return list(lines.values())
 
 
 def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[NoticeRow]:
@@ -221,12 +238,16 @@ async def _show_access(ctx: PageContext) -> PageResponse:
     if session is None:
         return await render_sign_in(ctx)
     access = await _get_access(ctx, session, number)
-    [row] = await run_in_thread(ctx, _describe_fields, ctx, [access])
+    violations = {}
+    if access.consent == "relied-on":
+        violations = (await build_consents_section(ctx, session)).find_violations([access])
+    [row] = await run_in_thread(ctx, _describe_accesses, ctx, [access], violations)
     return ctx.render(
         "my_data_access.html",
         subject_session=session,
         access=access,
         fields=row.fields,
+        marks=row.marks,
         period=int(number.partition("-")[0]),
     )
 

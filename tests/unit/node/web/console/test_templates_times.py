@@ -13,7 +13,7 @@ from node.web.console.app import PACKAGE_DIR
 TEMPLATES = sorted((PACKAGE_DIR / "templates").glob("*.html"))
 
 END_FILTERS = ("end", "last_day")
-PARTIAL_FILTERS = ("ago", "day", "first_day", "iso_day", "month", "time", "weekday")
+PARTIAL_FILTERS = ("ago", "day", "first_day", "iso_day", "minute", "month", "time", "weekday")
 """The filters that leave out a part of a time."""
 
 NOT_EVIDENCE = {
@@ -21,7 +21,9 @@ NOT_EVIDENCE = {
     "exchange_list.html": {"iso_day"},  # the values of a form
     "grant_overview.html": {"ago"},  # beside the exact time
     "macros.html": {"ago", "day", "month", "time", "weekday"},  # a deadline as a calendar leaf
-    "my_data.html": {"first_day", "iso_day"},  # the name of a period, and an attribute
+    "my_data.html": {"first_day"},  # the name of a period
+    "my_data_list.html": {"first_day"},  # above the exact times
+    "my_data_macros.html": {"iso_day", "minute"},  # for residents, with the zone named once
     "renewal_macros.html": {"iso_day"},  # the values of filters
 }
 
