@@ -27,7 +27,7 @@ def test_interrupted_exchange_is_shown_and_the_log_is_not_incomplete(tmp_path, m
         with chromium() as browser:
             page = browser.new_page()
             page.goto(f"{url}/my-data/sign-in/callback")
-            expect(page.locator("[data-state=partial]")).to_be_visible(timeout=30_000)
+            expect(page.locator("#limited")).to_be_visible(timeout=30_000)
             expect(page.locator("[data-interrupted]")).to_contain_text("1 request by")
             expect(page.locator("#incomplete")).to_be_hidden()
 

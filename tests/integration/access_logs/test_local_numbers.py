@@ -108,8 +108,8 @@ async def check_page(browsers: Browsers) -> None:
         page = (await browser.get("/my-data")).text
     assert f"ID number <b>{ANNA}</b>. Former numbers included: <b>{ANNAS_FORMER}</b>." in page
     assert re.findall('data-uncovered="(.*?)"', page) == list(UNCOVERED)
-    assert "no lookup is listed <b>under this number" in page
-    assert "Complete" not in page and "No department" not in page
+    assert "Your data may still have been accessed" in page
+    assert 'data-state="limited valid complete"' in page and "report <b>no" not in page
 
 
 async def check_officer(pair: Pair, grants: dict[str, str]) -> None:

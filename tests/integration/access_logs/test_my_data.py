@@ -169,7 +169,7 @@ def test_pages_list_every_field_and_report_searches_and_exports(
             assert f"<dd>{', '.join(2 * fields)}</dd>" in (await browser.get(address)).text
         async with browsers.sign_in(CLEO) as browser:
             page = re.sub("<[^>]+>", "", (await browser.get("/my-data")).text)
-            assert page.index("searched once and copied once") < page.index("No department looked")
+            assert page.index("No entry names you") < page.index("2 requests by Service Desk")
             assert "all were reported" in page
             assert re.search("searched the register Residents of .* once", page)
             assert "copied the register Residents" in page

@@ -224,7 +224,7 @@ def test_portal_drops_what_is_proven_or_contradicts_the_ledger(
 
 
 @pytest.mark.slow
-def test_reloaded_page_has_the_lookup_apart_from_what_is_proven(
+def test_reloaded_page_has_the_lookup_marked_as_not_yet_proven(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(subject_sessions, "REFRESH_AFTER_MS", 0)
@@ -232,12 +232,12 @@ def test_reloaded_page_has_the_lookup_apart_from_what_is_proven(
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
-            assert 'id="recent"' not in (await browser.get("/my-data")).text
+            assert 'class="accesses"' not in (await browser.get("/my-data")).text
             await exchange_for_case(pair, ADA, case="RA-17")
             page = html.fromstring((await browser.get("/my-data")).text)
-            assert "Not yet proven" in page.get_element_by_id("recent").text_content()
+            assert "Not yet proven" in page.find_class("accesses")[0].text_content()
             assert not page.xpath("//*[@data-receipts or @id='no-accesses']")
-            [link] = page.xpath("//*[@id='recent']//a/@href")
+            [link] = page.xpath("//*[@class='accesses']//a/@href")
             details = (await browser.get(link)).text
             assert "RA-17" in details and "Not yet proven" in details
 

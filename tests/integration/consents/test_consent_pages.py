@@ -1,6 +1,5 @@
 """A person gives and withdraws a consent through the pages, with real nodes and a fake issuer."""
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -160,7 +159,7 @@ def test_consent_is_given_used_withdrawn_and_proven(
             assert "redirect" in await apply()
             await publish_index(pair)
             page = (await open_my_data(browser, ADA)).text
-            rows = re.findall(r"(?s)<tr data-receipts.*?</tr>", page)
+            rows = page.split("<li data-receipts")[1:]
             refused = "".join(row for row in rows if "Nothing released" in row)
             assert refused.count("/access-log/") == 2 and "violation" not in page
             assert page.count("/access-log/") == 3

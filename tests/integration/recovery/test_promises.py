@@ -4,7 +4,6 @@
 test is one promise. It must hold in full, unless `LOSSES` lists it for the event.
 """
 
-import re
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -302,11 +301,9 @@ def new_index(recovery: Recovery) -> None:
     recovery.scenario.wait_for_index(recovery.finished_ms)
 
 
-def get_headline(page: str) -> str:
-    """Return the visible title with its status, and any statement that there were no accesses."""
-    parts = re.findall(r'(?s)<h1.*?</h1>|<p id="no-accesses">.*?</p>', page)
-    text = re.sub(r"<span [^>]*hidden>.*?</span>|<[^>]+>", " ", " ".join(parts))
-    return " ".join(text.lower().split())
+def warns_of_gaps(page: str) -> bool:
+    """Return whether the page says that entries may be missing, before any script has run."""
+    return '<p class="warning" id="incomplete">' in page
 
 
 @pytest.mark.usefixtures("new_index")
@@ -320,7 +317,7 @@ def test_access_log_lists_each_access(scenario: Scenario, recovery: Recovery) ->
 def test_new_access_is_listed(scenario: Scenario, recovery: Recovery) -> None:
     listed = scenario.list_accesses(recovery.first_person)
     if not listed and recovery.may_lose("ledger time", scenario.after):
-        assert "incomplete" in get_headline(scenario.consortium.open_my_data(recovery.first_person))
+        assert warns_of_gaps(scenario.consortium.open_my_data(recovery.first_person))
     else:
         assert listed == [scenario.general_grant]
 
@@ -338,8 +335,7 @@ def test_everybody_is_warned_if_and_only_if_accesses_are_missing(
 ) -> None:
     is_missing = are_accesses_missing(recovery)
     for person in (scenario.before.lookups[0].person, scenario.pick_person()):
-        headline = get_headline(scenario.consortium.open_my_data(person))
-        assert ("incomplete" in headline) == is_missing, headline
+        assert warns_of_gaps(scenario.consortium.open_my_data(person)) == is_missing
 
 
 @pytest.mark.usefixtures("new_index")

@@ -136,9 +136,9 @@ def test_calls_that_avoid_an_entry_are_counted_and_the_log_is_not_called_complet
         assert modes == (["read", "read"] if has_locators else [])
 
         async with Browsers(pair, monkeypatch).sign_in(BEN) as browser:
-            page = re.sub("<[^>]+>", "", (await browser.get("/my-data")).text)
-        assert re.search("called the service Persons of .* 4 times", page)
-        assert "Complete" not in page and "No department" not in page
+            page = (await browser.get("/my-data")).text
+        assert re.search("called the service <em>Persons</em> of .* <b>4 times", page)
+        assert 'data-state="limited valid complete"' in page and "report <b>no" not in page
 
     operations = [GET, FIND]
     if not has_locators:

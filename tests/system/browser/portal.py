@@ -26,6 +26,9 @@ FREQUENT_INDEXING = (Setting("index-interval-ms", 20_000),)
 Nodes check every 10 s whether a usage index or a recount is due.
 """
 
+STATUS = "#check [role=status] > :visible"
+"""Selects the one status of My data."""
+
 PERSON = generate_people()[100]
 
 
@@ -107,17 +110,17 @@ def sign_in(page: Page, person: ProviderUser) -> None:
         assert "prompt=login" in page.url, "the last user's session must not be reused"
         page.get_by_role("button", name=f"I am {person.name}").click()
         page.get_by_role("button", name="Sign out").wait_for()
-        if not page.locator(".notice").count():
+        if not page.locator("#incomplete:not([data-state])").count():
             return
 
 
 def sign_in_until_complete(page: Page, sign_in: Callable[[], None]) -> None:
     """Sign in repeatedly until the access log is complete, which requires a recount."""
-    checked = [f"#check > [data-state={state}]:visible" for state in ("valid", "partial")]
     while True:
         sign_in()
-        page.locator(", ".join(checked)).wait_for()
-        if page.locator("#complete").is_visible():
+        page.locator("#anchor:not([hidden])").wait_for(state="attached")
+        is_confirmed = page.locator("#check:is([data-result=complete], [data-result=limited])")
+        if is_confirmed.count() and page.locator("#incomplete").is_hidden():
             return
         # A person has 30 lookups an hour, and nodes look for a due recount only every 10 s.
         page.wait_for_timeout(5_000)

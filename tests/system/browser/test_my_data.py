@@ -31,6 +31,7 @@ from system.browser.portal import (
     FREQUENT_INDEXING,
     PERSON,
     PORTAL,
+    STATUS,
     register_issuer,
     run_issuer,
     sign_in,
@@ -46,12 +47,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NEIGHBOUR = generate_people()[101]
 WHY = "allocation of social housing"
-ROWS = ".accesses tbody tr"
+ROWS = ".accesses > li"
+INVALID = "#check[data-result=invalid] #failed"
 LINKS = ".accesses a"
 
 
 def open_newest_access(page: Page) -> None:
-    """Open an access's page. Whether it is in a group depends on the minute in which it fell."""
+    """Open an access's page, whether or not its line has several."""
     for summary in page.locator(".accesses summary").all():
         summary.click()
     page.locator(LINKS).first.click()
@@ -116,7 +118,7 @@ def test_subject_verifies_access_and_finds_whom_to_contact(site: MyDataSite) -> 
     expect(page.locator(ROWS).first).to_contain_text(WHY)
     expect(page.locator(LINKS)).to_have_count(2)
     expect(page.locator(ROWS).last).to_be_in_viewport(ratio=1)
-    expect(page.locator("#complete")).to_have_text(re.compile(r"Complete up to .*\d\d:\d\d"))
+    expect(page.locator(STATUS)).to_have_text(re.compile(r"Checked and complete up to .*\d\d:\d\d"))
     assert not re.search(r"\b(block|entry) \d", page.content(), re.IGNORECASE)
     page.get_by_text("About this log").click()
     expect(page.locator("#anchor")).to_be_visible()
@@ -148,11 +150,11 @@ def test_recent_access_does_not_disturb_the_verification(site: MyDataSite) -> No
     site.use(resident, "H-20")
     wait_until_indexed(site.cluster, PORTAL)
     page = site.open()
-    while not page.locator("#recent tbody tr").count():  # an index may have been faster
+    while not page.locator(".accesses .marks").count():  # an index may have been faster
         site.use(resident, "H-21")
         sign_in(page, site.person)
-        page.locator("#check > :is([data-state=valid], [data-state=partial]):visible").wait_for()
-    expect(page.locator("#recent h2")).to_contain_text("Not yet proven")
+        expect(page.locator(STATUS)).to_contain_text("Checked")
+    expect(page.locator(".accesses .marks")).to_contain_text("not yet proven")
     assert find_phone_problems(page) + find_accessibility_violations(page) == []
 
 
@@ -196,7 +198,7 @@ def test_pages_show_progress_and_accept_input_while_they_verify(site: MyDataSite
         };
     """)
     sign_in(page, site.person)
-    expect(page.get_by_role("progressbar", name="verifying this log")).to_be_visible()
+    expect(page.get_by_role("progressbar", name="checking this log")).to_be_visible()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
     assert find_accessibility_violations(page) == []
@@ -241,7 +243,7 @@ def test_log_with_missing_entry_is_never_shown_as_complete(site: MyDataSite) -> 
 
     page.route("**/my-data/list.json*", shorten)
     sign_in(page, site.person)
-    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")
+    expect(page.locator(STATUS)).to_contain_text("This log failed its check")
     expect(page.locator("#complete")).to_be_hidden()
 
 
@@ -255,7 +257,7 @@ def test_page_that_leaves_out_a_period_fails_verification(site: MyDataSite) -> N
     sign_in(page, site.person)
     page.route("**/my-data", hide)
     page.reload()
-    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")
+    expect(page.locator(STATUS)).to_contain_text("This log failed its check")
 
 
 @pytest.mark.parametrize(
@@ -278,7 +280,7 @@ def test_page_must_state_the_scope_of_its_proof(
     sign_in(page, site.person)
     page.route(url, alter)
     page.reload()
-    expect(page.locator("[data-state=invalid]")).to_be_visible()
+    expect(page.locator(INVALID)).to_be_visible()
 
 
 def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> None:
@@ -292,14 +294,14 @@ def test_page_cannot_claim_a_later_cutoff_than_its_proof(site: MyDataSite) -> No
     sign_in_until_complete(page, lambda: sign_in(page, site.person))
     page.route("**/my-data", postdate)
     page.reload()
-    expect(page.locator("[data-state=invalid]")).to_be_visible()
+    expect(page.locator(INVALID)).to_be_visible()
     expect(page.locator("#complete")).to_be_hidden()
 
 
 def test_whole_history_is_prepared_and_verifies(site: MyDataSite) -> None:
     page = site.open()
     sign_in(page, site.person)
-    page.get_by_role("button", name="Prepare a file with all periods").click()
+    page.get_by_role("button", name="Prepare a file of your whole history").click()
     expect(page.locator("h1 .tag")).to_have_text("Ready")
     assert find_accessibility_violations(page) == []
     with page.expect_download() as download:
@@ -345,7 +347,7 @@ def test_sign_out_is_reachable_on_phone_with_long_name(site: MyDataSite) -> None
 def test_log_is_shown_as_unverified_without_javascript(site: MyDataSite) -> None:
     page = site.open(java_script_enabled=False)
     sign_in(page, site.person)
-    expect(page.locator("#check")).to_contain_text("has not verified")
+    expect(page.locator(STATUS)).to_contain_text("has not checked")
     expect(page.locator("#complete")).to_be_hidden()
     open_newest_access(page)
     page.get_by_role("link", name="to correct or erase your data").click()
@@ -363,7 +365,7 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) ->
     switch_user(site.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
     sign_in(second, site.person)
-    expect(second.locator(ROWS)).to_have_count(1)
+    expect(second.locator(LINKS)).to_have_count(1)
     for stale in (address, listed):
         answer = second.request.get(stale)
         assert answer.status in (401, 404)
@@ -423,7 +425,7 @@ def test_parent_sees_child_log_and_end_of_representation(site: MyDataSite) -> No
     switch_user(site.person, PERSON.name, PERSON.id_number, represents=represented)
     page = site.open()
     sign_in(page, site.person)
-    expect(page.locator(ROWS)).to_have_count(1)
+    expect(page.locator(LINKS)).to_have_count(1)
     expect(page.locator(".head")).to_contain_text(
         f"number {NEIGHBOUR.id_number}, whom you represent"
     )
@@ -433,7 +435,7 @@ def test_each_displayed_term_is_compared_with_the_proof(site: MyDataSite) -> Non
     page = site.open()
     sign_in(page, site.person)
     genuine = page.request.get("/my-data").text()
-    claims = re.findall("<tr data-receipts='([^']+)'", genuine)[0]
+    claims = re.findall("<li data-receipts='([^']+)'", genuine)[0]
     (records, terms, time_ms, fields, is_emergency), *others = json.loads(claims)
     altered_terms = [[*terms[:i], "other", *terms[i + 1 :]] for i in range(len(terms))]
     variants = [
@@ -450,7 +452,7 @@ def test_each_displayed_term_is_compared_with_the_proof(site: MyDataSite) -> Non
     )
     for _ in variants:
         page.goto("/my-data")
-        expect(page.locator("[data-state=invalid]")).to_be_visible()
+        expect(page.locator(INVALID)).to_be_visible()
 
 
 @pytest.mark.parametrize("status", [404, 502])
@@ -459,4 +461,4 @@ def test_log_without_its_proof_fails_verification(site: MyDataSite, status: int)
     sign_in(page, site.person)
     page.route("**/my-data/list.json*", lambda route: route.fulfill(status=status))
     page.reload()
-    expect(page.locator("#check > :visible")).to_contain_text("This log failed verification")
+    expect(page.locator(STATUS)).to_contain_text("This log failed its check")

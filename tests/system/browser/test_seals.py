@@ -36,6 +36,7 @@ from node.privacy.oidc import issuer_keys
 from node.privacy.usage_index import indexer
 from node.replication.storage.leveldb import Snapshot
 from system.browser.helpers import expect
+from system.browser.portal import STATUS
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page, Route
@@ -308,11 +309,11 @@ def test_my_data_verifies_folded_accesses_and_the_terms_of_a_notice(
         pool.submit(run, tmp_path, scenario, settings=EVERY_SECOND).result()
     page.route(lambda url: url.removeprefix(ORIGIN) in files, replay)
     page.goto("/my-data")
-    expect(page.locator("#check > :visible")).to_contain_text("Verified by your browser")
+    expect(page.locator(STATUS)).to_contain_text("Checked up to")
     genuine = files["/my-data"]
     [claims] = re.findall("data-notice='([^']+)'", genuine)
     for term in ("consumer", "purpose", "description", "fields", "row_filter"):
         assert term in json.loads(claims)
         files["/my-data"] = genuine.replace(claims, json.dumps(json.loads(claims) | {term: []}))
         page.reload()
-        expect(page.locator("[data-state=invalid]")).to_be_visible()
+        expect(page.locator("#check[data-result=invalid] #failed")).to_be_visible()

@@ -46,6 +46,12 @@ class AccessRow(NamedTuple):
     marks: tuple[str, ...]
 
     @property
+    def since_ms(self) -> int:
+        """The time of the access or, if it combines several, the start of their day in UTC."""
+        time_ms = self.access.time_ms
+        return time_ms if self.access.count == 1 else time_ms - time_ms % DAY_MS
+
+    @property
     def claim(self) -> list[object]:
         """What the browser compares with the proof."""
         is_emergency = "emergency" in self.marks or "unjustified" in self.marks
