@@ -249,7 +249,7 @@ def test_only_unreachable_provider_is_said_not_to_respond(
         async def read_notice() -> str:
             async with browsers.sign_in(ADA) as browser:
                 page = (await browser.get("/my-data")).text
-            return page.split("<b>incomplete</b>.</h2>")[1].split("</div>")[0]
+            return page.split('id="incomplete">')[1].split('<p id="unopened"')[0]
 
         with monkeypatch.context() as patch:
             patch.setattr(my_data, "latest_portal_grant", lambda *_: None)

@@ -111,6 +111,6 @@ def test_my_data_does_not_apply_new_terms_to_earlier_exchanges(
         assert [entry.description for entry in log.entries] == ["address labels", "benefit fraud"]
         async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
             page = await browser.get("/my-data")
-        assert "These terms cover all its versions" in page.text
+        assert "This permission has changed over time" in page.text
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
