@@ -413,10 +413,10 @@ def pending_issuer(request: Request, signer: CookieSigner) -> str:
     return "" if auth_state is None else auth_state.issuer
 
 
-def pending_payload(request: Request, signer: CookieSigner) -> bytes:
-    """Return the payload of the sign-in in progress in this browser, which may be empty."""
+def pending_target(request: Request, signer: CookieSigner) -> tuple[str, bytes]:
+    """Return the next URL and the payload of the sign-in in progress, or empty values."""
     auth_state = _read_auth_state(request, signer)
-    return b"" if auth_state is None else auth_state.payload
+    return ("", b"") if auth_state is None else (auth_state.next_url, auth_state.payload)
 
 
 def is_safe_redirect(url: str) -> bool:

@@ -1,8 +1,8 @@
 """Sessions of data subjects in "My data".
 
 A session holds the ID token and one period of the access log, only in memory and only until the
-sign-in expires. A browser has one session at a time. URLs and forms below the main page identify
-their session, so a window that one user left open shows nothing about the next user.
+sign-in expires. A browser has one session at a time. URLs and forms below the main page carry its
+tag (`subject_urls`), so a window that one user left open shows nothing about the next user.
 
 A person who signs in to decide on a consent gets a session with a cookie of its own, which serves
 only to confirm that decision.
@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from threading import Lock
 from typing import Any
+from urllib.parse import quote, urlencode
 
 from cachetools import LRUCache
 
@@ -29,6 +30,8 @@ from node.web.console import csrf
 from node.web.console.oidc import ClientRegistration, OpenIdClient, TokenResponse
 from node.web.console.page_context import PageContext, PageResponse
 from node.web.console.sessions import CookieSigner
+from node.web.console.subject_urls import HOME as HOME
+from node.web.console.subject_urls import TAG, create_tag, is_own_tag
 from node.web.handlers import my_data
 from node.web.handlers.context import DepartmentContext, SharedComponents
 from node.web.handlers.disconnects import cancel_on_disconnect
@@ -36,7 +39,6 @@ from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.my_data import AccessLogRequest, AccessLogView
 from node.web.tokens import Token
 
-HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"
 DECISION_COOKIE = "concordat-my-data-decision"
 
@@ -88,6 +90,7 @@ class SubjectSession:
         name: Display name from the ID token.
         issuer: URL of the issuer.
         owner: Identifies the signed-in user, as in `VerifiedSubject`.
+        tag_key: Recognizes the tags of this and of the same person's other sessions.
         until_ms: When the sign-in expires.
         decision: The decision on a consent that awaits confirmation, if the session is for that.
         period: The period that was viewed last.
@@ -104,6 +107,7 @@ class SubjectSession:
     issuer: str
     id_token: str
     owner: str
+    tag_key: bytes
     until_ms: int
     decision: TokenResponse | None = None
     period: StoredPeriod | None = None
@@ -114,8 +118,11 @@ class SubjectSession:
     history: my_data.History | None = None
     history_task: asyncio.Task[None] | None = None
     key: str = field(default_factory=lambda: secrets.token_urlsafe(32))
-    url_tag: str = field(default_factory=lambda: secrets.token_hex(4))
+    url_tag: str = field(init=False)
     csrf_token: str = field(default_factory=lambda: secrets.token_urlsafe(16))
+
+    def __post_init__(self) -> None:
+        self.url_tag = create_tag(self.tag_key)
 
     @property
     def size_bytes(self) -> int:
@@ -224,11 +231,13 @@ def find_session(ctx: PageContext, cookie_name: str) -> SubjectSession | None:
 def get_current_session(ctx: PageContext) -> SubjectSession | None:
     """Return the session whose data a page may show, or None.
 
-    Another site's link never leads into a session: its user may be somebody else.
+    Another site's link never leads into a session: its user may be somebody else. Nor does a URL
+    with another person's tag.
     """
     if ctx.request.headers.get("sec-fetch-site") == "cross-site":
         return None
-    return find_session(ctx, SESSION_COOKIE)
+    session, tag = find_session(ctx, SESSION_COOKIE), ctx.query.get(TAG)
+    return session if session and (tag is None or is_own_tag(session.tag_key, tag)) else None
 
 
 async def await_session(ctx: PageContext) -> SubjectSession | None:
@@ -255,9 +264,8 @@ async def _needs_new_sign_in(ctx: PageContext, session: SubjectSession) -> bool:
 
 
 async def get_tagged_session(ctx: PageContext) -> SubjectSession | None:
-    """Return the session if the URL carries its tag, and not that of an earlier session."""
-    session = await await_session(ctx)
-    return session if session is not None and ctx.query.get("session") == session.url_tag else None
+    """Like `await_session`, for the pages that require a tag in their URL."""
+    return await await_session(ctx) if TAG in ctx.query else None
 
 
 async def load_period(
@@ -362,21 +370,31 @@ def citizen_errors() -> Iterator[None]:
         raise Problem("citizen-sign-in-failed", problem.detail, code=problem.code) from None
 
 
+def get_requested_url(ctx: PageContext) -> str:
+    """Return the request's path and query, without the parameters that apply only once.
+
+    A cookie keeps the language, and `declined` tells of a decision that may be another person's.
+    """
+    items = ctx.request.query_params.multi_items()
+    query = urlencode([item for item in items if item[0] not in ("lang", "declined")])
+    return quote(ctx.request.scope["path"]) + (f"?{query}" if query else "")
+
+
 async def render_sign_in(
-    ctx: PageContext, status: int = 401, *, resume: bool = False
+    ctx: PageContext, status: int = 401, *, is_withdrawing: bool = False
 ) -> PageResponse:
-    """Render the sign-in page.
+    """Render the sign-in page, which leads back to the requested URL.
 
     Args:
-        resume: Whether to return to the requested URL afterwards, instead of the main page.
+        is_withdrawing: Whether the request was to withdraw a consent, which has not happened.
     """
     registrations = await run_in_thread(ctx, list_registrations, ctx.department)
     portal = await run_in_thread(ctx, get_portal, ctx.department.node.view())
-    next_url = f"{ctx.request.url.path}?{ctx.request.url.query}" if resume else ""
     return ctx.render(
         "my_data_sign_in.html",
         status=status,
         issuers=registrations,
         portal=portal.department,
-        next_url=next_url,
+        next_url=get_requested_url(ctx),
+        is_withdrawing=is_withdrawing,
     )

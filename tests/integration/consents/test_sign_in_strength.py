@@ -93,6 +93,10 @@ def test_weak_sign_in_gets_advice_and_no_access_log(tmp_path: Path, claims: dict
             assert page.status_code == 403 and ADVICE in page.text
             assert ADA not in (await browser.get("/my-data")).text
 
+        started = await browser.get("/my-data/sign-in?next=/my-data/contacts")
+        page = await browser.get(callback_url(started, ADA))
+        assert find('href="([^"]+)">Sign in again', page) == "/my-data/contacts"
+
         grant_id = await create_grant(pair, **BY_CONSENT)
         await catch_up(pair)
         url = f"/my-data/consents/new?grant={grant_id.hex()}"

@@ -17,7 +17,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import urlencode
 
 import msgspec
-from starlette.datastructures import URL
+from starlette.datastructures import URL, FormData
 
 from audit.proofs.build import Unprovable
 from contracts.consents import ConsentTerms
@@ -52,6 +52,8 @@ from node.web.console.subject_sessions import (
     render_sign_in,
     run_in_thread,
 )
+from node.web.console.subject_urls import RESUME, TAG
+from node.web.console.views.my_data_downloads import render_download
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.my_data import authenticate_person
@@ -90,11 +92,7 @@ class ConsentsSection(NamedTuple):
 
     def find_declined(self, grant_id: str) -> str:
         """Return a well-formed grant id if all her consents to it have ended, and otherwise ""."""
-        has_none = not self.missing.is_recovering and all(
-            entry.status in ("withdrawn", "expired", "ended", "replaced")
-            for entry, _ in self.entries
-            if entry.terms.grant_id.hex() == grant_id
-        )
+        has_none = _have_all_ended([entry for entry, _ in self.entries], self.missing, grant_id)
         return grant_id if has_none and re.fullmatch("[0-9a-f]{64}", grant_id) else ""
 
     def find_violations(self, accesses: Sequence[AccessLogEntry]) -> dict[int, int]:
@@ -127,6 +125,16 @@ class ConsentsSection(NamedTuple):
             ):
                 violations[number] = withdrawn_ms
         return violations
+
+
+def _have_all_ended(
+    entries: Sequence[ConsentEntry], missing: MissingConsents, grant_id: str
+) -> bool:
+    return not missing.is_recovering and all(
+        entry.status in ("withdrawn", "expired", "ended", "replaced")
+        for entry in entries
+        if entry.terms.grant_id.hex() == grant_id
+    )
 
 
 class _Agreement(msgspec.Struct, array_like=True, frozen=True, tag=True):
@@ -208,6 +216,8 @@ async def _start_sign_in(
 ) -> PageResponse:
     client = get_client(ctx, str(ctx.form.get("issuer", "")))
     payload = msgspec.msgpack.encode(decision)
+    if TAG in ctx.form:  # only the person whose confirmation has expired may continue with it
+        next_url = str(URL(next_url).include_query_params(**{TAG: str(ctx.form[TAG])[:100]}))
     with citizen_errors():
         url, state = await client.start_sign_in(next_url, nonce=nonce, payload=payload)
     # The policy `form-action 'self'` also forbids an HTTP redirect from a form to another site.
@@ -219,6 +229,32 @@ def get_request_url(payload: bytes) -> str:
     """Return the URL of the request for consent on which a sign-in was to decide."""
     decision = _DECISION.decode(payload)
     return _request_url(decision.grant_id, decision.return_to)
+
+
+def get_decision_query(tokens: TokenResponse) -> dict[str, str]:
+    """Return the parameters from which `render_expired_decision` can start a decision again."""
+    decision = _DECISION.decode(tokens.payload)
+    query = {"grant": decision.grant_id.hex(), "return_to": decision.return_to}
+    if isinstance(decision, _Agreement):
+        query |= {"decision": "agree", "version": str(decision.grant_version)}
+    return {"decision": "decline", "issuer": tokens.claims["iss"], **query}
+
+
+def render_expired_decision(ctx: PageContext) -> PageResponse:
+    """Render a confirmation page whose sign-in has ended, with a form that signs in for it again.
+
+    Raises:
+        Problem: `return_to` is not registered.
+    """
+    query = ctx.query
+    fields = {name: query.get(name, "") for name in (TAG, "decision", "version", "issuer")}
+    return ctx.render(
+        "my_data_consent_result.html",
+        status=401,
+        result="unconfirmed",
+        action=_request_url(_parse_id(query.get("grant", "")), parse_return_url(ctx)),
+        hidden_fields=fields if "decision" in query else {},
+    )
 
 
 async def describe_decision(ctx: PageContext, tokens: TokenResponse) -> dict[str, Any]:
@@ -328,14 +364,17 @@ async def _list_consents(
 
 
 async def _withdraw(ctx: PageContext) -> PageResponse:
-    if not ctx.submitted:  # the language switch of the confirmation page
-        return ctx.redirect(f"{HOME}#consents")
+    """Ask whether to withdraw a consent, as also after a sign-in, and withdraw it if confirmed."""
     session = await get_tagged_session(ctx)
-    if session is None or not has_valid_csrf_token(ctx, session):
-        return ctx.render("my_data_consent_result.html", status=401, result="signed-out")
-    terms = await _get_terms(ctx, session)
+    if session is None:
+        return await render_sign_in(ctx, is_withdrawing=ctx.submitted)
+    consents, url = await _list_consents(ctx, session), f"{HOME}#consents"
+    terms = _get_terms(ctx, *consents)
+    if not has_valid_csrf_token(ctx, session):
+        if _have_all_ended(*consents, terms.grant_id.hex()):
+            return ctx.redirect(url)
+        ctx.form = FormData()  # what an earlier session confirmed does not count
     [asked] = await run_in_thread(ctx, _describe_terms, ctx, [terms])
-    url = f"{HOME}#consents"
     require_confirmation(
         ctx, "confirm_withdrawal.html", asked=asked, subject_session=session, cancel_url=url
     )
@@ -351,7 +390,9 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
     session = await get_tagged_session(ctx)
     if session is None:
         return await render_sign_in(ctx)
-    terms, node = await _get_terms(ctx, session), ctx.department.node
+    terms, node = _get_terms(ctx, *await _list_consents(ctx, session)), ctx.department.node
+    if RESUME in ctx.query:
+        return render_download(ctx, session)
     certified = CertifiedSnapshot(node)
 
     def prove() -> bytes:
@@ -367,10 +408,11 @@ async def _download_proof(ctx: PageContext) -> PageResponse:
     return file_response(proof, "application/json", f"consent-{terms.consent_id.hex()[:8]}.json")
 
 
-async def _get_terms(ctx: PageContext, session: SubjectSession) -> ConsentTerms:
+def _get_terms(
+    ctx: PageContext, entries: Sequence[ConsentEntry], missing: MissingConsents
+) -> ConsentTerms:
     """Return the terms of the person's consent in the path. Raises Problem."""
     consent_id = _parse_id(ctx.path_params["consent"])
-    entries, missing = await _list_consents(ctx, session)
     for entry in entries:
         if entry.terms.consent_id == consent_id:
             return entry.terms

@@ -19,11 +19,11 @@ from node.web.console.subject_sessions import (
     portal_token,
     render_sign_in,
 )
+from node.web.console.subject_urls import HISTORY, RESUME, TAG, resume_url
+from node.web.console.views.my_data_downloads import render_download
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.my_data import prove_history
 from node.web.handlers.problems import Problem
-
-HISTORY = f"{HOME}/history"
 
 REFRESH_S = 3
 """Interval at which the page reloads until the file is ready."""
@@ -34,19 +34,31 @@ async def _show_history(ctx: PageContext) -> PageResponse:
     session = await get_tagged_session(ctx)
     if session is None:
         return await render_sign_in(ctx)
-    task = session.history_task
-    is_building = task is not None and not task.done()
-    if ctx.submitted:
-        if has_valid_csrf_token(ctx, session) and not is_building:
+    if ctx.submitted and ctx.query[TAG] == session.url_tag:
+        if has_valid_csrf_token(ctx, session) and not _is_building(session):
             _start_build(ctx, session)
-        return ctx.redirect(f"{HISTORY}?session={session.url_tag}")
-    if task is None:
+        return ctx.redirect(f"{HISTORY}?{TAG}={session.url_tag}")
+    is_resumed = RESUME in ctx.query or ctx.query[TAG] != session.url_tag
+    if session.history_task is None and not is_resumed:
         return ctx.redirect(HOME)
-    page = ctx.render("my_data_history.html", subject_session=session, history=session.history)
-    if is_building:
-        return replace(page, headers=(("Refresh", str(REFRESH_S)),))
-    task.result()  # raises the error of a failed build
-    return page
+    return _render_progress(ctx, session) or ctx.render(
+        "my_data_history.html", subject_session=session, history=session.history
+    )
+
+
+def _is_building(session: SubjectSession) -> bool:
+    return session.history_task is not None and not session.history_task.done()
+
+
+def _render_progress(ctx: PageContext, session: SubjectSession) -> PageResponse | None:
+    """Build the file unless that has begun, and return a page until it is ready. Raises Problem."""
+    if session.history_task is None:
+        _start_build(ctx, session)
+    elif session.history_task.done():
+        session.history_task.result()  # raises the error of a failed build
+        return None
+    page = ctx.render("my_data_history.html", subject_session=session, history=None)
+    return replace(page, headers=(("Refresh", str(REFRESH_S)),))
 
 
 def _start_build(ctx: PageContext, session: SubjectSession) -> None:
@@ -79,8 +91,17 @@ async def _build(
 
 async def _download(ctx: PageContext) -> PageResponse:
     session = await get_tagged_session(ctx)
-    if session is None or session.history is None:
-        raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
+    if session is None:
+        return await render_sign_in(ctx)
+    if page := _render_progress(ctx, session):  # the file ended with her previous session
+        return (
+            page
+            if RESUME in ctx.query
+            else ctx.redirect(resume_url(ctx.request.url.path, session.url_tag))
+        )
+    assert session.history is not None, "the build has succeeded"
+    if RESUME in ctx.query:
+        return render_download(ctx, session, lacks_recent=session.history.lacks_recent)
     day = ctx.translator.format_iso_date(ctx.department.node.clock.now_ms())
     return file_response(session.history.file, "application/json", f"my-data-{day}.json")
 

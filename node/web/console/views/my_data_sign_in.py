@@ -12,6 +12,7 @@ needs an issuer that has sessions, and may reach another of the department's nod
 import asyncio
 import contextlib
 from dataclasses import replace
+from urllib.parse import urlencode
 
 from contracts.issuers import get_portal
 from node.privacy.oidc.id_token import (
@@ -21,7 +22,7 @@ from node.privacy.oidc.id_token import (
     find_token_response_error,
 )
 from node.web.console.login import is_secure, render_signed_out
-from node.web.console.oidc import TokenResponse, pending_issuer, pending_payload
+from node.web.console.oidc import TokenResponse, pending_issuer, pending_target
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
 from node.web.console.subject_sessions import (
     DECISION_COOKIE,
@@ -37,10 +38,19 @@ from node.web.console.subject_sessions import (
     list_registrations,
     parse_return_url,
 )
+from node.web.console.subject_urls import (
+    TAG,
+    derive_tag_key,
+    is_for_another_person,
+    parse_next_url,
+    resume_url,
+)
 from node.web.console.views.my_data_consents import (
     describe_decision,
+    get_decision_query,
     get_request_url,
     record_decision,
+    render_expired_decision,
 )
 from node.web.handlers import my_data
 from node.web.handlers.context import DepartmentContext
@@ -72,8 +82,9 @@ def _list_sessions(ctx: PageContext) -> list[SubjectSession]:
 async def _start_oidc(ctx: PageContext) -> PageResponse:
     """Redirect to the issuer."""
     client = get_client(ctx, ctx.query.get("issuer", ""))
+    next_url = parse_next_url(ctx.query.get("next", ""), ctx.root_path)
     with citizen_errors():
-        url, state = await client.start_sign_in(ctx.query.get("next", HOME))
+        url, state = await client.start_sign_in(next_url)
     return PageResponse(location=url, status=303, headers=(client.state_cookie_header(state),))
 
 
@@ -89,13 +100,26 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     except Problem as problem:
         if problem.code != TOO_WEAK:
             raise
-        payload = pending_payload(ctx.request, sessions.signer)
-        request_url = get_request_url(payload) if payload else ""
-        return ctx.render("my_data_weak_sign_in.html", status=403, request_url=request_url)
+        next_url, payload = pending_target(ctx.request, sessions.signer)
+        return ctx.render(
+            "my_data_weak_sign_in.html",
+            status=403,
+            is_decision=bool(payload),
+            again_url=get_request_url(payload) if payload else next_url or HOME,
+        )
+    if is_for_another_person(tokens.next_url, derive_tag_key(ctx.department, subject)):
+        tokens = tokens._replace(next_url=HOME, payload=b"")
     session, cookie = _start_session(ctx, tokens, subject)
-    url = f"{CONFIRM}?session={session.url_tag}" if session.decision else tokens.next_url
+    if session.decision:
+        url = _get_confirmation_url(session, tokens)
+    else:
+        url = resume_url(tokens.next_url, session.url_tag)
     # This request is cross-site, and an HTTP redirect would be too (`get_current_session`).
     return redirect_page(url, headers=(cookie, client.state_cookie_header("")))
+
+
+def _get_confirmation_url(session: SubjectSession, tokens: TokenResponse) -> str:
+    return f"{CONFIRM}?{urlencode({TAG: session.url_tag, **get_decision_query(tokens)})}"
 
 
 def _check_token_response(department: DepartmentContext, tokens: TokenResponse) -> None:
@@ -127,6 +151,7 @@ def _start_session(
         issuer=tokens.claims["iss"],
         id_token=tokens.id_token,
         owner=subject.principal,
+        tag_key=derive_tag_key(ctx.department, subject),
         until_ms=subject.expires_ms,
         decision=tokens if tokens.payload else None,
     )
@@ -151,9 +176,9 @@ async def _confirm_decision(ctx: PageContext) -> PageResponse:
 
     An issuer may sign in whoever used the browser last without asking, despite `prompt=login`.
     """
-    expired = ctx.render("my_data_consent_result.html", status=401, result="unconfirmed")
+    expired = render_expired_decision(ctx)
     session = find_session(ctx, DECISION_COOKIE)
-    if session is None or session.decision is None or ctx.query.get("session") != session.url_tag:
+    if session is None or session.decision is None or ctx.query.get(TAG) != session.url_tag:
         return expired
     tokens = session.decision
     try:
@@ -165,7 +190,7 @@ async def _confirm_decision(ctx: PageContext) -> PageResponse:
             "confirm_consent.html",
             subject_session=session,
             person=person,
-            action_url=f"{CONFIRM}?session={session.url_tag}",
+            action_url=_get_confirmation_url(session, tokens),
             hidden_fields=(),
             **await describe_decision(ctx, tokens),
         )
@@ -176,7 +201,8 @@ async def _confirm_decision(ctx: PageContext) -> PageResponse:
     if page is None and is_signed_in:
         _, cookie = _start_session(ctx, tokens._replace(payload=b""), person)
         headers.append(cookie)
-    return replace(page or redirect_page(tokens.next_url), headers=tuple(headers))
+    page = page or redirect_page(resume_url(tokens.next_url, session.url_tag))
+    return replace(page, headers=tuple(headers))
 
 
 def _end_sessions(ctx: PageContext) -> tuple[tuple[str, str], ...]:
@@ -215,7 +241,7 @@ async def _end_session(ctx: PageContext) -> PageResponse:
 
 async def _check_session(ctx: PageContext) -> PageResponse:
     """Tell an open page whether its session still exists (`static/private-page.js`)."""
-    is_open = any(session.url_tag == ctx.query.get("session") for session in _list_sessions(ctx))
+    is_open = any(session.url_tag == ctx.query.get(TAG) for session in _list_sessions(ctx))
     return PageResponse(content=b"true" if is_open else b"false", media_type="application/json")
 
 
