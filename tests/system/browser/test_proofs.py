@@ -105,7 +105,7 @@ def test_bundle_is_described_and_its_separate_content_is_checked(
         )
         client.save_bundle(export, bundle, content=False)
     other.write_bytes(export.path.read_bytes() + b"\n")
-    page = open_anonymous(browser, node)
+    page = open_anonymous(browser, node, viewport={"width": 390, "height": 844})
     page.goto("/verify")
     drop(page, bundle.read_bytes())
     result = page.locator("#result")
@@ -113,7 +113,9 @@ def test_bundle_is_described_and_its_separate_content_is_checked(
         expect(result).to_contain_text(words)
     for path, words in ((other, "not what was released"), (export.path, "content matches")):
         page.locator("#attachment").set_input_files(path)
-        expect(result).to_contain_text(words)
+        expect(result.locator("h2")).to_contain_text(words)
+        expect(result.locator("h2")).to_be_focused()
+        expect(result.locator("h2")).to_be_in_viewport(ratio=1)
         assert find_accessibility_violations(page) == []
 
 
@@ -138,6 +140,7 @@ def test_page_says_whether_the_consumer_signed_the_request(
         drop(page, bundle)
         for words in expected:
             expect(page.locator("#result")).to_contain_text(words)
+    expect(page.locator("#result .verdict")).to_contain_class("warning")
 
 
 @pytest.mark.parametrize(("locale", "column"), [("en-GB", 1), ("zh-CN", 2)])
@@ -175,7 +178,7 @@ def test_page_shows_cli_command_without_javascript(browser: Browser, node: DevCo
     page = open_anonymous(browser, node, java_script_enabled=False)
     page.goto("/verify")
     expect(page.get_by_text("concordat audit check proof.json")).to_be_visible()
-    expect(page.get_by_label("Drop a proof file here")).to_be_hidden()
+    expect(page.get_by_label("Choose a file to verify")).to_be_hidden()
 
 
 def test_seal_is_filled_only_for_proven_facts(

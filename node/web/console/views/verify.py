@@ -6,17 +6,25 @@ Security Policy forbids all network access.
 """
 
 import base64
+import json
 import re
 from functools import cache
 from hashlib import sha256
+from typing import Any
 
 from markupsafe import Markup
 
 from audit.proofs.build import Unprovable
-from common.i18n import N_
+from common.i18n import CONDITION_PHRASES, N_
+from contracts.catalogue import get_dataset
 from contracts.consortium import get_active_nodes, get_node
+from contracts.grants import Grant, get_grant
+from contracts.resident_number import get_resident_number
+from contracts.usage_index import is_disclosed
 from contracts.vocabularies import get_current_terms
 from node.replication.runtime.prover import create_prover
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.field_labels import get_short_label, list_meanings, load_description
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.web.console.static_files import STATIC_FILES
 from node.web.handlers.context import DepartmentContext
@@ -24,7 +32,7 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.proofs import require_certificate
 
-MODULES = (
+LIBRARY_MODULES = (
     "verify.js",
     "vrf.js",
     "access-log.js",
@@ -32,9 +40,12 @@ MODULES = (
     "ring.js",
     "anchor.js",
     "times.js",
-    "verify-page.js",
 )
+PAGE_MODULES = ("verify-messages.js", "verify-facts.js", "verify-log.js", "verify-page.js")
 """The page's scripts, in dependency order."""
+
+LABELLED_GRANTS_MAX = 50
+"""Grants in one request for labels. `verify-log.js` sends more in several requests."""
 
 REASONS = {
     "truncated": N_("The file is truncated."),
@@ -144,16 +155,21 @@ KINDS = {
 
 
 def _show_verify(ctx: PageContext) -> PageResponse:
-    genesis = ctx.department.node.genesis
-    return ctx.render(
-        "verify.html",
-        fingerprint=genesis.fingerprint,
-        titles=_department_titles(ctx),
-        verify_urls=_list_verify_urls(ctx),
-        reasons=REASONS,
-        kinds=KINDS,
-        terms=_vocabulary_terms(ctx.department),
-    )
+    return ctx.render("verify.html", **_build_form_context(ctx))
+
+
+def _build_form_context(ctx: PageContext) -> dict[str, Any]:
+    """Return the variables that the online and the offline page share."""
+    return {
+        "fingerprint": ctx.department.node.genesis.fingerprint,
+        "titles": _department_titles(ctx),
+        "verify_urls": _list_verify_urls(ctx),
+        "reasons": REASONS,
+        "kinds": KINDS,
+        "condition_phrases": CONDITION_PHRASES,
+        "terms": _vocabulary_terms(ctx.department),
+        "resident_number": get_resident_number(ctx.department.node.view()),
+    }
 
 
 def _download_offline_page(ctx: PageContext) -> PageResponse:
@@ -161,12 +177,7 @@ def _download_offline_page(ctx: PageContext) -> PageResponse:
     page = ctx.render(
         "verify_offline.html",
         title=ctx.translator.localize(ctx.department.node.genesis.genesis),
-        fingerprint=ctx.department.node.genesis.fingerprint,
-        titles=_department_titles(ctx),
-        verify_urls=_list_verify_urls(ctx),
-        reasons=REASONS,
-        kinds=KINDS,
-        terms=_vocabulary_terms(ctx.department),
+        **_build_form_context(ctx),
         genesis=ctx.department.node.genesis.to_json().decode(),
         voters=_build_voter_chain(ctx.department).decode(),
         style=Markup(style),  # noqa: S704 (our own static files)
@@ -191,17 +202,18 @@ def _list_verify_urls(ctx: PageContext) -> list[str]:
 def _bundle_scripts() -> str:
     """Bundle the page's modules into one script, because a page opened from disk cannot import.
 
-    The last module gets its own block scope to avoid name collisions.
+    The page's own modules get a block scope to avoid name collisions.
     """
-    *imported, page = (
+    library, page = (
         "\n".join(
             line.removeprefix("export ")
+            for name in names
             for line in STATIC_FILES[name].read_text(encoding="utf-8").splitlines()
             if not line.startswith("import ")
         )
-        for name in MODULES
+        for names in (LIBRARY_MODULES, PAGE_MODULES)
     )
-    return "\n".join([*imported, "{", page, "}"])
+    return "\n".join([library, "{", page, "}"])
 
 
 def _csp_hash(text: str) -> str:
@@ -260,9 +272,60 @@ def _serve_voter_chain(ctx: PageContext) -> PageResponse:
     return PageResponse(content=chain, media_type="application/json")
 
 
+def _serve_labels(ctx: PageContext) -> PageResponse:
+    """Serve the words in which My data names the datasets and fields of some grants.
+
+    An access log has only their names. The catalogue is not public, so the client must know each
+    grant's ID, and learns only of the fields that the grant names. Grants that no access log can
+    contain are left out.
+    """
+    ids = ctx.query.get("grants", "").split(",")
+    if len(ids) > LABELLED_GRANTS_MAX or not all(re.fullmatch("[0-9a-f]{64}", i) for i in ids):
+        detail = f"grants must be 1 to {LABELLED_GRANTS_MAX} grant IDs, separated by commas"
+        raise Problem("invalid-request", detail)
+    with open_snapshot(ctx.department) as view:
+        grants = (get_grant(view, bytes.fromhex(each)) for each in ids)
+        labels = [
+            _label_grant(ctx, view, grant)
+            for grant in grants
+            if grant is not None and _is_in_access_logs(ctx, view, grant)
+        ]
+    return PageResponse(content=json.dumps(labels).encode(), media_type="application/json")
+
+
+def _is_in_access_logs(ctx: PageContext, view: LedgerView, grant: Grant) -> bool:
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    is_about_people = dataset is not None and (
+        dataset.is_personal or dataset.subject_field is not None
+    )
+    now_ms = ctx.department.node.clock.now_ms()  # not ledger time, which a leader may postdate
+    return is_about_people and grant.exchanges > 0 and is_disclosed(grant, now_ms)
+
+
+def _label_grant(ctx: PageContext, view: LedgerView, grant: Grant) -> dict[str, object]:
+    """Return a dataset's title, and each named field's position, meaning and short label."""
+    request, translator = grant.request, ctx.translator
+    description = load_description(
+        view, request.provider, request.dataset, translator, with_removed=True
+    )
+    named = {*grant.lifetime_terms.fields, *(each.field for each in request.row_filter)}
+    fields = [
+        {
+            "name": each.name,
+            "position": position,
+            "meaning": list_meanings(description, [each.name], translator)[0],
+            "label": get_short_label(each, translator),
+        }
+        for position, each in enumerate(description.fields)
+        if each.name in named
+    ]
+    return {"dataset": request.dataset_name, "title": description.title, "fields": fields}
+
+
 PAGES = (
     WebPage("/verify", _show_verify, roles=PUBLIC),
     WebPage("/verify/offline", _download_offline_page, roles=PUBLIC),
+    WebPage("/verify/labels.json", _serve_labels, roles=PUBLIC),
     WebPage("/verify/genesis.json", _serve_genesis, roles=PUBLIC),
     WebPage("/verify/voters.json", _serve_voter_chain, roles=PUBLIC),
 )
