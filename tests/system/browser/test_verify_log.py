@@ -158,7 +158,7 @@ def test_offline_page_lists_the_log_under_the_names_in_the_file(
         choose(page, visits["en"][LOG])
         expect_verdict(page, "good")
         expect(page.locator(".accesses .fields").first).to_have_text("Residents: id number, name")
-        expect(page.locator(".period")).to_contain_text("are not in this file")
+        expect(page.locator(".period")).to_contain_text("may not be in this file")
 
 
 def test_verdict_comes_into_view_after_every_file(
@@ -217,10 +217,10 @@ def call_service(register: PatientRegister, _: bytes) -> bytes:
 
 
 def expire_grant(register: PatientRegister, grant_id: bytes) -> bytes:
-    register.publish_index()
     register.exchange(register.add_grant(), {"BEN": ("name",)})
+    register.publish_index()
     register.expire(grant_id)
-    return register.prove_logs(None, [])
+    return register.prove(register.build_log("ADA"))
 
 
 def miss_update(register: PatientRegister, _: bytes) -> bytes:
