@@ -124,7 +124,7 @@ def test_pages_are_returned_to_only_by_the_same_person(run_visit: Callable[..., 
         await exchange_for_case(pair, ADA, case="a later case")
         period = (await publish_index(pair)).index.period  # which renumbers the entries
 
-        for url, text in ((entry, "her case"), (contacts, "Choose a register")):
+        for url, text in ((entry, "her case"), (contacts, "/contacts/registry/")):
             visitor.expire()
             page = await visitor.sign_in(await visitor.open(url), CLEO)
             assert page.url == PORTAL + HOME and CLEO in page.text

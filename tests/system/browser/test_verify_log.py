@@ -125,7 +125,7 @@ def open_details(page: Page) -> None:
 
 def read_lines(page: Page) -> list[str]:
     open_details(page)
-    lines = page.locator("#searched, .accesses > li").all_inner_texts()
+    lines = page.locator("#searched b, .accesses > li").all_inner_texts()
     return [re.sub(r"\s|[\u2066-\u2069]", "", each) for each in lines]
 
 
@@ -223,9 +223,14 @@ def expire_grant(register: PatientRegister, grant_id: bytes) -> bytes:
     return register.prove(register.build_log("ADA"))
 
 
+def await_first_index(register: PatientRegister, _: bytes) -> bytes:
+    register.advance(UNTIL_MS)
+    return register.prove(None)
+
+
 def miss_update(register: PatientRegister, _: bytes) -> bytes:
     register.publish_index()
-    register.advance(max(register.end_ms, UNTIL_MS) + DAY_MS)
+    register.advance(register.end_ms + DAY_MS)
     return register.prove(register.build_log("ADA"))
 
 
@@ -237,7 +242,7 @@ INCOMPLETE: dict[str, Callable[[PatientRegister, bytes], bytes]] = {
     "may have been deleted": expire_grant,
     "is not up to date": miss_update,
     "has yet to confirm": lambda register, _: prove(register, confirmed=False),
-    "is proven yet": lambda register, _: register.prove(None),
+    "is proven yet": await_first_index,
 }
 """Ways in which a log can be incomplete, by the reason that the page must give."""
 
