@@ -65,7 +65,7 @@ async def record_visit(client: httpx2.AsyncClient, language: str) -> Responses:
 
 @pytest.fixture(scope="module")
 def visits(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Responses]:
-    """In each language, a log with a repeated, a folded and a single lookup, a search and a copy."""
+    """In each language, a log with repeated, folded and single lookups, a search and a copy."""
     recorded = {}
 
     async def scenario(pair: Pair) -> None:
