@@ -28,6 +28,12 @@ from ledger.timestamps import format_date, format_end, format_time, get_last_val
 
 HOUR_MS = 3_600_000
 
+_CLOSURES = {
+    "department-retired": "a party is retired",
+    "dataset-withdrawn": "the dataset is withdrawn",
+}
+"""Why a grant has ended for good without a decision on it, by its denial code."""
+
 
 def convert_json[T](value: dict[str, Any], kind: type[T]) -> T:
     """Convert the API's JSON to a format."""
@@ -127,7 +133,7 @@ def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
         f"grant {details['grant_id']}",
         {**_summarize_grant(details, zone), **_warn_of_unknown_terms(details)},
     )
-    if details["pending"] is not None:
+    if _is_undecided(details):
         print_changes(details, zone)
     if details["exchanges"]:
         print_wrapped(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
@@ -138,7 +144,7 @@ def print_grant(details: dict[str, Any], zone: tzinfo) -> None:
 def _format_availability(details: dict[str, Any]) -> str:
     """State whether the grant allows an exchange, as far as the ledger can tell."""
     if details["denial_code"] is not None:
-        when = "any more" if details["denial_code"] == "department-retired" else "now"
+        when = "any more" if details["denial_code"] in _CLOSURES else "now"
         return f"not allowed {when} ({details['denial_code']})"
     units = {"rows_max": "rows", "size_bytes_max": "bytes", "subjects_max": "data subjects"}
     limited = [unit for name, unit in units.items() if details["limits"][name]]
@@ -218,6 +224,8 @@ def _summarize_pending(details: dict[str, Any]) -> dict[str, str | list[str]]:
     pending = details["pending"]
     if pending is None:
         return {}
+    if not _is_undecided(details):
+        return {"Pending": f"version {pending['version']} can no longer be approved"}
     return {
         "Pending": f"version {pending['version']} ({pending['stage']})",
         "Change": format_change(details),
@@ -287,13 +295,21 @@ def format_status(item: dict[str, Any]) -> str:
 
 def _format_plain_status(item: dict[str, Any]) -> str:
     is_open = item["status"] in ("requested", "approved", "suspended")
-    has_lost_party = is_open and item["denial_code"] == "department-retired"
-    return "ended (a party is retired)" if has_lost_party else str(item["status"])
+    if is_open and item["denial_code"] in _CLOSURES:
+        return f"ended ({_CLOSURES[item['denial_code']]})"
+    if item["status"] == "requested" and item["next_action"] is None:
+        return "ended (not decided in time)"
+    return str(item["status"])
+
+
+def _is_undecided(item: dict[str, Any]) -> bool:
+    """Return True if a grant has a pending version that can still be approved."""
+    return item["pending"] is not None and item["next_action"] is not None
 
 
 def format_change(item: dict[str, Any]) -> str:
     """Return the mark of a grant's pending version, or "" if it has none."""
-    if item["pending"] is None:
+    if not _is_undecided(item):
         return ""
     return CHANGE_LABELS.get(item["pending"].get("change"), "unknown").lower()
 

@@ -9,6 +9,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     registry           the contract for each record kind
     state              state keys, the write overlay, and the context passed to a contract
     refusals           refusal codes with their meanings and remedies
+    admission          what a node refuses to submit, because it can have no effect
     text_formatting    counts and untrusted text in messages
 
     consortium         departments, nodes, keys, voters, settings and the rules version

@@ -405,12 +405,20 @@ class BlockExecution:
             return False
 
     def dry_run(
-        self, kind: str, body: Any, *, department: str, actor: str, items: int
+        self,
+        kind: str,
+        body: Any,
+        *,
+        department: str,
+        actor: str,
+        items: int,
+        document: bytes | None = None,
     ) -> Refusal | None:
         """Dry-run a contract on a record body and return its refusal, if any.
 
         Args:
-            items: Number of items that the record would attach. Documents are not supported.
+            items: Number of items that the record would attach.
+            document: The document that it would attach.
         """
         contract = get_contract(kind, rules=self.rules)
         assert contract is not None, "callers pass only registered kinds"
@@ -419,7 +427,7 @@ class BlockExecution:
             actor=actor,
             record_id=bytes(32),
             created_ms=self._time_ms,
-            document=None,
+            document=document,
             items=items,
         )
         self._state.begin()

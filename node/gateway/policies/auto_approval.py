@@ -21,8 +21,9 @@ import structlog
 from msgspec.structs import replace
 
 from common.cedar import ENGINE, evaluate_policy
+from contracts.admission import find_admission_refusal
 from contracts.catalogue import Dataset, get_dataset
-from contracts.grants import Grant, GrantAmend, get_grant
+from contracts.grants import Grant, GrantAmend, get_grant, get_next_action
 from contracts.limits import Limits
 from contracts.policies import (
     GrantForbid,
@@ -206,6 +207,9 @@ class AutoApprover:
         if body is None:
             return None
         kind = "grant.permit" if isinstance(body, GrantPermit) else "grant.forbid"
+        now_ms = self._node.ledger_clock.now_ms()
+        if find_admission_refusal(self._node.view(), kind, body, time_ms=now_ms) is not None:
+            return None
         try:
             await self._author.identity.wait_for_record_key()
             record = self._author.build(UnsignedRecord(kind, body, ACTOR))
@@ -226,6 +230,8 @@ class AutoApprover:
         view = self._node.view()
         grant = get_grant(view, grant_id)
         if grant is None or grant.pending is None:
+            return None
+        if get_next_action(view, grant, time_ms=self._node.ledger_clock.now_ms()) is None:
             return None
         request = grant.latest_request
         if request.provider != self._author.department:

@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from contracts.admission import find_admission_refusal
 from contracts.catalogue import get_dataset
 from contracts.consortium import find_inactive_department_refusal
+from contracts.dataset_lifecycle import is_offered
 from contracts.emergencies import EmergencyConfirm, EmergencyReview
 from contracts.grants import (
     Grant,
@@ -13,6 +15,7 @@ from contracts.grants import (
     GrantDecision,
     GrantDefer,
     GrantReply,
+    find_closure_refusal,
     needs_consent,
 )
 from contracts.refusals import Refusal
@@ -52,7 +55,7 @@ def build_action_records(
 def find_action_refusals(
     department: DepartmentContext, view: View, grant: Grant, *, now_ms: int
 ) -> dict[str, Refusal | None]:
-    """Return, for each action, why the contracts refuse it, or None if they allow it.
+    """Return, for each action, why it is not on offer, or None if it is.
 
     An action that takes a date or terms is tried with those that ask for the least.
     """
@@ -68,16 +71,28 @@ def find_action_refusals(
         fields = tuple(name for name in terms.fields if name not in dict(dataset.about))
         terms = replace(terms, fields=fields, modes=("lookup",), onward=False)
     records["amend"] = ("grant.amend", GrantAmend(grant.grant_id, terms))
-    return {
+    refusals = {
         action: find_dry_run_refusal(department, view, kind, body, now_ms=now_ms)
         for action, (kind, body) in records.items()
     }
+    if (closure := find_closure_refusal(view, grant)) is not None:
+        refusals["suspend"] = closure
+        # While the dataset is offered, ending a grant still frees its fields for removal.
+        if dataset is not None and not is_offered(view, dataset):
+            refusals |= dict.fromkeys(("refuse", "retract", "revoke", "withdraw"), closure)
+    return refusals
 
 
 def find_dry_run_refusal(
-    department: DepartmentContext, view: View, kind: str, body: Format, *, now_ms: int
+    department: DepartmentContext,
+    view: View,
+    kind: str,
+    body: Format,
+    *,
+    now_ms: int,
+    document: bytes | None = None,
 ) -> Refusal | None:
-    """Return why a block after `view` would refuse the department's record. Signs nothing."""
+    """Return why the node or the next block would refuse the department's record. Signs nothing."""
     node = department.node
     is_hosted = department.name != node.department
     if (
@@ -94,6 +109,9 @@ def find_dry_run_refusal(
         voters=tip.voters,
         nonce_used=lambda _key, _nonce: False,
     )
-    return execution.find_author_refusal(kind, body, department.name) or execution.dry_run(
-        kind, body, department=department.name, actor="", items=0
+    name = department.name
+    return (
+        execution.find_author_refusal(kind, body, name)
+        or execution.dry_run(kind, body, department=name, actor="", items=0, document=document)
+        or find_admission_refusal(view, kind, body, time_ms=now_ms)
     )

@@ -22,6 +22,7 @@ from contracts.grants import (
     Grant,
     GrantAmend,
     GrantApprove,
+    find_closure_refusal,
     get_approvers,
     get_next_action,
     is_portal_request,
@@ -65,6 +66,7 @@ OBSTACLES = {
     "replaced": N_("It has expired, and another grant with this description has taken its place."),
     "amendment-pending": N_("Another version awaits a decision. Wait for it, or retract it."),
     "version-changed": N_("The version that you were shown has been replaced or discarded."),
+    "lapsed": N_("The requested period ended before the request was decided."),
     "question-open": N_("The consumer has yet to answer a question."),
     "refused-before": N_("An earlier version was refused, so this one needs its own decision."),
     "new": N_("It is a new request, which needs its own decision."),
@@ -165,7 +167,7 @@ def find_request_obstacle(
         "emergency": grant.emergency is not None,
         "my-data": is_portal_request(view, grant.consumer, grant.request),
         "not-approved": grant.status == "requested",
-        "ended": not grant.open_terms,
+        "ended": not grant.open_terms or find_closure_refusal(view, grant) is not None,
         "suspended": grant.status == "suspended",
         "amendment-pending": grant.pending is not None,
         "not-started": grant.request.valid_from_ms > max(now_ms, grant.decided.time_ms),
@@ -204,15 +206,15 @@ def find_approval_obstacle(
         return "not-an-approver"
     if grant.emergency is not None:
         return "emergency"
-    if not grant.open_terms:
+    if not grant.open_terms or find_closure_refusal(view, grant) is not None:
         return "ended"
     if grant.pending is None:
         return "nothing-pending" if grant.version == version else "version-changed"
     if grant.pending.version != version:
         return "version-changed"
     upcoming = get_next_action(view, grant, time_ms=now_ms)
-    if upcoming is None:  # a party has retired
-        return "ended"
+    if upcoming is None:
+        return "lapsed"
     if upcoming.action == "answer":
         return "question-open"
     if department not in upcoming.departments:

@@ -12,12 +12,12 @@ from contracts.grants import (
     Grant,
     GrantEvent,
     PendingVersion,
-    decision_deadline_ms,
     derive_coverage,
     find_grant_refusal,
     find_limit_refusal,
     get_approvers,
     get_next_action,
+    has_ended,
     list_local_fields,
 )
 from contracts.limits import EXCHANGE_USAGE_MIN
@@ -124,6 +124,7 @@ def grant_view(view: LedgerView, grant: Grant, *, time_ms: int) -> GrantView:
         co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,
         reason=grant.reason,
+        ended=has_ended(view, grant, time_ms=time_ms),
         allows_exchange=refusal is None,
         denial_code=None if refusal is None else refusal.code,
         requested=_event_view(grant.requested),
@@ -171,7 +172,8 @@ def _event_view(event: GrantEvent) -> GrantEventView:
 def _pending_view(
     view: LedgerView, grant: Grant, pending: PendingVersion, *, time_ms: int
 ) -> PendingView:
-    due = decision_deadline_ms(view, pending)
+    awaited = get_next_action(view, grant, time_ms=time_ms)
+    due = None if awaited is None else awaited.due_ms
     terms = pending.allowed or grant.latest_request
     dataset = get_grant_dataset(view, grant)
     change = classify_change(grant, dataset)

@@ -6,6 +6,7 @@ from typing import Any, TypeAlias
 
 from pydantic import BaseModel
 
+from contracts.admission import ADMISSION_KINDS, find_admission_refusal
 from contracts.emergencies import EmergencyReview
 from contracts.governance import Propose
 from contracts.grants import GrantDecision
@@ -186,6 +187,8 @@ async def submit(
         if result.allowed:
             result.warnings = await list_record_warnings(department, record)
         return result
+    if record.header.kind in ADMISSION_KINDS:
+        await _check_admission(department, record)
     grant_id = None
     if record.header.kind in GRANT_STOPPING_KINDS and dry_run_record(department, record).allowed:
         body = decode_body(record.header)
@@ -194,6 +197,18 @@ async def submit(
         return await _submit(department, record, sender, wait=wait)
     async with block_releases(department, grant_id, record):
         return await _submit(department, record, sender, wait=wait)
+
+
+async def _check_admission(department: DepartmentContext, record: Record) -> None:
+    """Raise Problem if the ledger would accept a record that can have no effect.
+
+    A record that the ledger would refuse goes on, because it may be the retry of an accepted one.
+    """
+    preview = await read_with_catch_up(
+        department, lambda: dry_run_record(department, record), lambda result: not result.allowed
+    )
+    if not preview.allowed and department.node.replica.find_record_refusal(record) is None:
+        raise Problem("refused", preview.detail or "", code=preview.code)
 
 
 async def _submit_proposal(
@@ -287,8 +302,12 @@ def stopped_grant_id(kind: str, body: Format) -> bytes | None:
 
 
 def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResult:
-    """Check whether the next block would accept the record."""
-    refusal = department.node.replica.find_record_refusal(record)
+    """Check whether this node would submit the record, and the next block would accept it."""
+    node, header = department.node, record.header
+    refusal = node.replica.find_record_refusal(record)
+    if refusal is None and header.kind in ADMISSION_KINDS:
+        view, now_ms = node.executed_view(), node.ledger_clock.now_ms()
+        refusal = find_admission_refusal(view, header.kind, decode_body(header), time_ms=now_ms)
     if refusal is None:
         return DryRunResult(allowed=True)
     return DryRunResult(

@@ -12,15 +12,19 @@ from typing import Any, get_args, get_type_hints
 import pytest
 from msgspec.structs import replace
 from support import grant_variants, node_pair
-from support.console_client import ConsoleClient, console_session
+from support.api_caller import Caller
+from support.console_client import ConsoleClient, console_session, is_confirmation
 from support.grants import grant_seen_by
 from support.html_forms import read_form
 
+from cli.grant_text import format_status
+from contracts.admission import find_admission_refusal
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetWithdraw
 from contracts.emergencies import EmergencyStart
 from contracts.grants import Grant, Stage, Status
 from contracts.membership import SuspendDepartment
+from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS
 from contracts.state_machine import Candidate
 from ledger.codec import Format, encode
@@ -86,13 +90,15 @@ def generate_records(grant: Grant, now_ms: int) -> Iterator[tuple[str, str, Form
 
 
 def list_accepted(department: DepartmentContext, grant: Grant) -> set[str]:
-    """Return the actions for which the next block would accept a signed record."""
+    """Return the actions that the node would submit, and the next block would accept."""
     now_ms = department.node.ledger_clock.now_ms()
     accepted = set()
     for action, kind, body in generate_records(grant, now_ms):
         record = department.signer.build(UnsignedRecord(kind=kind, body=body, actor="ann"))
         candidate = Candidate(record, "", signature_valid=True)
-        if department.node.replica.chain.find_record_refusal(candidate, time_ms=now_ms) is None:
+        chain = department.node.replica.chain
+        refusal = chain.find_record_refusal(candidate, time_ms=now_ms)
+        if (refusal or find_admission_refusal(chain.view, kind, body, time_ms=now_ms)) is None:
             accepted.add(action)
     return accepted
 
@@ -209,9 +215,73 @@ def test_page_follows_the_status_of_departments_and_datasets(tmp_path: Path) -> 
         await stewards.act(f"{APPROVED} consumer:amend")
         await node_pair.pass_proposal(pair, SuspendDepartment("tax-office"))
         await stewards.compare("suspended co-approver")
-        await stewards.act("consumer:retract")
-        await _submit(pair.provider, "dataset.withdraw", DatasetWithdraw("people", "old"), None)
-        await stewards.compare("withdrawn dataset")
+
+    run(tmp_path, scenario)
+
+
+WAITING = (
+    ("", "provider:approve"),
+    ("", "provider:accept"),
+    ("", "provider:ask"),
+    ("provider:ask", "consumer:answer"),
+    (f"{APPROVED} consumer:amend", "provider:approve"),
+    (f"{APPROVED} provider:suspend", "provider:resume"),
+    ("", "provider:confirm"),
+)
+"""The steps that lead to each state in which a grant waits, and a step that would advance it."""
+
+
+@pytest.mark.parametrize(
+    ("code", "blocked"),
+    [
+        ("dataset-withdrawn", {"approve", "accept", "ask", "answer", "resume", "confirm"}),
+        ("department-suspended", {"approve", "resume", "confirm"}),
+    ],
+)
+def test_step_without_effect_is_refused_with_its_cause(
+    tmp_path: Path, code: str, blocked: set[str]
+) -> None:
+    async def scenario(stewards: Stewards) -> None:
+        pair, opened = stewards.pair, []
+        for before, step in WAITING:
+            role, action = step.split(":")
+            if action in blocked:
+                await stewards.request(is_emergency=action == "confirm")
+                await stewards.act(before)
+                await stewards.nodes[role].node.read_barrier(timeout_s=20)
+                form = read_form(await stewards.consoles[role](stewards.path), action)
+                opened.append((stewards.grant_id, role, action, form | {action: "as agreed"}))
+        await stewards.request(is_emergency=True)
+        await stewards.act("provider:confirm")
+        used_id = stewards.grant_id.hex()
+        if is_closed := code == "dataset-withdrawn":
+            await _submit(pair.provider, "dataset.withdraw", DatasetWithdraw("people", "old"), None)
+        else:
+            await node_pair.pass_proposal(pair, SuspendDepartment(pair.consumer.name))
+        for stewards.grant_id, role, action, form in opened:
+            department, visit = stewards.nodes[role], stewards.consoles[role]
+            await department.node.read_barrier(timeout_s=20)
+            before = grant_seen_by(department, stewards.grant_id)
+            page = await visit(stewards.path, stop_at_confirmation=True, **form)
+            assert not is_confirmation(page) and REFUSALS[code].meaning in page.text, action
+            offered = re.findall('name="decision" value="([a-z]+)"', page.text)
+            assert set(offered) <= {"hold", "defer"} if is_closed else action not in offered
+            api, grant_id = Caller(department, "steward"), stewards.grant_id.hex()
+            response = await api.send(
+                "POST",
+                f"/v1/{'emergencies' if action == 'confirm' else 'grants'}/{grant_id}/{action}",
+                params={} if action in ("resume", "confirm") else {"version": before.versions},
+                json={"reason": "as agreed"} if action in ("ask", "answer", "resume") else None,
+            )
+            assert response.json()["code"] == code, response.text
+            assert grant_seen_by(department, stewards.grant_id) == before
+            shown = await api.get(f"/v1/grants/{grant_id}")
+            assert shown["ended"] == is_closed
+            if is_closed:
+                assert shown["next_action"] is None and not (shown["pending"] or {}).get("due_ms")
+                assert format_status(shown) == "ended (the dataset is withdrawn)"
+        used = await Caller(pair.provider, "steward").get(f"/v1/grants/{used_id}")
+        assert used["next_action"]["action"] == "review"
 
     run(tmp_path, scenario)
 

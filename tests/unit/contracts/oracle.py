@@ -753,6 +753,12 @@ class Oracle:
         pending = grant.pending
         if pending is None or pending.stage == "information-asked":
             return False
+        terms = pending.allowed or pending.request or grant.request
+        if (
+            self.datasets[terms.provider, terms.dataset].withdrawn
+            or time_ms >= terms.valid_until_ms
+        ):
+            return False
         days = (ACCEPT_DAYS if pending.stage == "received" else DECIDE_DAYS)[pending.sharing]
         day = datetime.fromtimestamp(pending.clock_ms / 1_000, UTC).date()
         while days:

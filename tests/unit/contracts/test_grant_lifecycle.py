@@ -308,7 +308,7 @@ def is_overdue_after(ledger: Ledger, grant_id: bytes, days: float) -> bool:
 
 
 def test_request_is_overdue_after_working_days_of_sharing_class(scenario: Scenario) -> None:
-    grant_id = scenario.add_request()
+    grant_id = scenario.add_request(valid_until_ms=scenario.time_ms + 90 * DAY_MS)
     assert not is_overdue_after(scenario, grant_id, 3)
     assert is_overdue_after(scenario, grant_id, 4)
     scenario.accept(scenario.reply(PROVIDER, "accept", grant_id))
@@ -318,15 +318,17 @@ def test_request_is_overdue_after_working_days_of_sharing_class(scenario: Scenar
 
 def test_request_for_open_dataset_is_due_in_one_day(scenario: Scenario) -> None:
     scenario.accept(scenario.publish("streets", sharing="open"))
-    grant_id = scenario.add_request(dataset="streets")
+    grant_id = scenario.add_request(
+        dataset="streets", valid_until_ms=scenario.time_ms + 90 * DAY_MS
+    )
     assert not is_overdue_after(scenario, grant_id, 1)
     assert is_overdue_after(scenario, grant_id, 2)
 
 
 def test_deadline_pauses_for_information_request_then_restarts(scenario: Scenario) -> None:
-    grant_id = scenario.add_request()
+    grant_id = scenario.add_request(valid_until_ms=scenario.time_ms + 90 * DAY_MS)
     scenario.accept(scenario.reply(PROVIDER, "ask", grant_id))
-    assert not is_overdue_after(scenario, grant_id, 1_000)
+    assert not is_overdue_after(scenario, grant_id, 80)
     scenario.execute(time_ms=scenario.time_ms + 3 * DAY_MS)
     scenario.accept(scenario.reply(CONSUMER, "answer", grant_id))
     assert not is_overdue_after(scenario, grant_id, 14)
@@ -334,11 +336,17 @@ def test_deadline_pauses_for_information_request_then_restarts(scenario: Scenari
 
 
 def test_amendment_has_deadline_and_decided_grant_has_none(scenario: Scenario) -> None:
-    assert not is_overdue_after(scenario, scenario.grant_id, 1_000)
-    scenario.accept(amendment(scenario))
+    assert not is_overdue_after(scenario, scenario.grant_id, 80)
+    scenario.accept(amendment(scenario, valid_until_ms=scenario.time_ms + 90 * DAY_MS))
     assert is_overdue_after(scenario, scenario.grant_id, 4)
     scenario.accept(scenario.reply(PROVIDER, "refuse", scenario.grant_id, version=2))
-    assert not is_overdue_after(scenario, scenario.grant_id, 1_000)
+    assert not is_overdue_after(scenario, scenario.grant_id, 80)
+
+
+def test_request_awaits_no_decision_once_its_period_is_over(scenario: Scenario) -> None:
+    grant_id = scenario.add_request(valid_until_ms=scenario.time_ms + 10 * DAY_MS)
+    assert is_overdue_after(scenario, grant_id, 9)
+    assert not is_overdue_after(scenario, grant_id, 10)
 
 
 def test_late_approval_is_accepted(scenario: Scenario) -> None:

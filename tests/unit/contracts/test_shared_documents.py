@@ -25,7 +25,7 @@ def test_calendar_takes_effect_after_vote() -> None:
 
 def test_late_adopted_holiday_moves_affected_deadlines() -> None:
     governance = GovernanceScenario()
-    grant_id = governance.add_request()
+    grant_id = governance.add_request(valid_until_ms=governance.time_ms + 90 * DAY_MS)
     week = tuple(f"2026-09-{day}" for day in range(22, 26))
     document = encode(Calendar("a week off", "+00:00", (6, 7), week, ()))
     body = DocumentPublish("calendar")

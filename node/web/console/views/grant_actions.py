@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from common.i18n import N_
 from common.terms.rows import Row
 from common.typed_numbers import mask_numbers
-from contracts.grants import Grant, GrantRequest, get_next_action, intersect_approval
+from contracts.grants import Grant, GrantApprove, GrantRequest, get_next_action, intersect_approval
 from contracts.resident_number import get_patterns
 from contracts.state import View
 from ledger.codec import Format
@@ -183,6 +183,8 @@ async def _approve(ctx: PageContext, grant: Grant, version: int) -> None:
         if isinstance(narrowed, str):
             raise Problem("invalid-request", narrowed)
         terms = narrowed
+        if not is_retry(ctx):
+            await check_record(ctx, "grant.approve", GrantApprove(grant.grant_id, version, part))
     await run_sync(confirm_action, ctx, grant, "approve", terms)
     options = get_write_options(ctx)
     await approve_grant(ctx.department, ctx.token, grant.grant_id.hex(), options, version, partial)

@@ -10,9 +10,10 @@ from contracts.application_grants import list_application_grants
 from contracts.catalogue import Field, get_dataset
 from contracts.grants import (
     Grant,
+    find_closure_refusal,
     find_grant_status_refusal,
     find_grant_usability_refusal,
-    find_retirement_refusal,
+    find_lapse_refusal,
     get_grant,
     get_next_action,
     has_ended,
@@ -174,7 +175,8 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "needs_consent": published and needs_consent(view, grant.latest_request, published),
             "service": service,
             "unconfirmed_actions": UNCONFIRMED_ACTIONS,
-            "has_retired_party": find_retirement_refusal(view, grant) is not None,
+            "closure": find_closure_refusal(view, grant)
+            or find_lapse_refusal(grant, time_ms=now_ms),
             "retention": retention_view(view, grant),
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
             "actions": actions,

@@ -6,13 +6,14 @@ from functools import cache
 from urllib.parse import urlencode
 
 from common.i18n import N_
-from common.terms.grant_changes import CHANGE_LABELS, classify_change
+from common.terms.grant_changes import CHANGE_LABELS, Change, classify_change
 from contracts.consortium import get_active_departments
 from contracts.grants import (
     Grant,
+    find_closure_refusal,
     find_grant_usability_refusal,
-    find_retirement_refusal,
     get_grant,
+    get_next_action,
     has_ended,
     serves_my_data,
 )
@@ -78,14 +79,18 @@ def get_grant_status(view: LedgerView, grant: Grant, now_ms: int) -> str:
         return grant.status
     if has_ended(view, grant, time_ms=now_ms):
         has_expired = now_ms >= grant.request.valid_until_ms
-        return (
-            "expired" if has_expired and find_retirement_refusal(view, grant) is None else "ended"
-        )
+        return "expired" if has_expired and find_closure_refusal(view, grant) is None else "ended"
     if grant.status != "approved":
         return grant.status
     return (
         "active" if find_grant_usability_refusal(view, grant, time_ms=now_ms) is None else "blocked"
     )
+
+
+def _get_pending_change(view: LedgerView, grant: Grant, now_ms: int) -> Change | None:
+    if get_next_action(view, grant, time_ms=now_ms) is None:
+        return None
+    return classify_change(grant, get_grant_dataset(view, grant))
 
 
 def is_lagging(ctx: PageContext) -> bool:
@@ -220,7 +225,7 @@ class GrantFilter:
             )
             and (
                 not filters["change"]
-                or filters["change"] == classify_change(grant, get_grant_dataset(view, grant))
+                or filters["change"] == _get_pending_change(view, grant, now_ms)
             )
             and self._dates.matches(view, grant)
         )
@@ -247,7 +252,7 @@ def _build_row(
         verdict = grant.emergency.review.verdict
         label += ctx._("; ") + ctx._(VERDICTS[verdict])
         is_warning = is_warning or verdict == "unjustified"
-    if change := classify_change(grant, get_grant_dataset(view, grant)):
+    if change := _get_pending_change(view, grant, now_ms):
         mark = ctx._(CHANGE_LABELS[change])
         label += ctx._("; ") + (mark if change == "new" else ctx._("Pending: %(mark)s", mark=mark))
         is_warning = is_warning or change == "wider"
