@@ -6,7 +6,7 @@ from typing import Any
 from cli.api_bodies import DatasetBody
 from cli.apply_steps import Refused, Step, Write, check_dry_run
 from cli.client import Client
-from cli.dataset_add import fetch_entry_offer, is_unchanged
+from cli.dataset_add import fetch_entry_offer, is_unchanged, list_closing_rows
 from common.i18n import Language
 from common.terms.datasets import list_dataset_rows
 
@@ -53,7 +53,7 @@ def plan_dataset(
         raise Refused(f"the check of the source failed: {'; '.join(findings)}.{waiver}")
     return step(
         action="create" if entry is None else "change",
-        rows=rows,
+        rows=rows + (list_closing_rows(client, offer) if entry else []),
         note="" if rows else "the node has yet to record not_resident_numbers or a nested field",
         write=write,
         warnings=warnings,

@@ -91,10 +91,10 @@ class GrantPlanner:
             )
         if self._grant["status"] not in OPEN_STATUSES:
             return self._plan_closed(terms)
-        if self._grant["status"] == "suspended":
-            return self._block(f"{self._describe_decision()} Ask them to resume it.")
         if self._grant["denial_code"] in _ENDING_CODES:
             return self._block(f"it is {format_status(self._grant)}. Remove it from the files.")
+        if self._grant["status"] == "suspended":
+            return self._block(f"{self._describe_decision()} Ask them to resume it.")
         return self._plan_open()
 
     @cached_property

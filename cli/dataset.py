@@ -20,6 +20,7 @@ from cli.dataset_add import (
     OFFER_TERMS,
     dataset_add,
     fetch_offer,
+    fetch_open_grants,
     find_latest_record,
     is_unchanged,
     parse_own_dataset_name,
@@ -42,10 +43,13 @@ from cli.output import (
     print_table,
 )
 from cli.prompts import Prompter, confirm_on_terminal
+from cli.terms import summarize_rows
 from cli.write_options import Writer, write_command
 from common.click_help import SectionedGroup
 from common.file_limits import DOCUMENT_FILE
+from common.i18n import Language
 from common.paths import is_regular_file, path_exists
+from common.terms.dataset_grants import describe_withdrawal
 from contracts.calendars import DAY_MS
 from contracts.catalogue import SourceField
 
@@ -540,8 +544,18 @@ def dataset_list_malformed(
 @click.option("--reason", required=True, help="The reason; recorded on the ledger.")
 @write_command
 def dataset_withdraw(writer: Writer, name: str, reason: str) -> None:
-    """Withdraw this department's dataset NAME."""
-    writer.post(f"/v1/datasets/{name}/withdraw", {"reason": reason})
+    """Withdraw this department's dataset NAME for good.
+
+    Its grants end, and its pending requests close. The command lists them and, on a terminal, asks
+    before it signs.
+    """
+    path, body = f"/v1/datasets/{name}/withdraw", {"reason": reason}
+    if writer.output.is_table and writer.client.write("POST", path, body, dry_run=True)["allowed"]:
+        rows = describe_withdrawal(Language("en"), fetch_open_grants(writer.client, name))
+        print_summary(f"withdrawing {name}:", summarize_rows(rows))
+        if not writer.dry_run:
+            confirm_on_terminal(f"Withdraw {name} permanently?")
+    writer.post(path, body)
 
 
 def _load_json(file: Any) -> Any:

@@ -25,7 +25,9 @@ from cli.terms import summarize_rows
 from common.click_options import add_options
 from common.click_types import translation_option
 from common.i18n import Language
+from common.terms.dataset_grants import OpenGrants, describe_closing
 from common.terms.datasets import list_dataset_rows
+from common.terms.rows import Row
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     RETENTION_DEFAULT_MS,
@@ -352,6 +354,27 @@ def print_offer(client: Client, offer: dict[str, Any], *, is_change: bool) -> No
     print_summary(
         f"dataset {name}" if rows else f"dataset {name}: no changes", summarize_rows(rows)
     )
+    if effects := is_change and list_closing_rows(client, offer):
+        print_summary("while it is not shared:", summarize_rows(effects))
+
+
+def list_closing_rows(client: Client, offer: dict[str, Any]) -> list[Row]:
+    """Return what becomes of the grants on this department's dataset, if it is not shared."""
+    if offer.get("sharing") != "closed":
+        return []
+    return describe_closing(Language("en"), fetch_open_grants(client, offer["name"]))
+
+
+def fetch_open_grants(client: Client, name: str) -> OpenGrants:
+    """Return the consumers of the grants on this department's dataset that have not ended."""
+    department = client.get("/v1/status")["department"]
+    granted, undecided = [], []
+    for item in client.pages("/v1/grants", provider=department, dataset=name, ended="false"):
+        if item["status"] != "requested" and item["denial_code"] != "grant-expired":
+            granted.append(item["consumer"])
+        if item["next_action"] is not None and item["next_action"]["action"] != "review":
+            undecided.append(item["consumer"])
+    return OpenGrants(granted, undecided)
 
 
 def fill_common_terms(offer: dict[str, Any], terms: dict[str, Any], prompter: Prompter) -> None:

@@ -8,7 +8,7 @@ from click.core import ParameterSource
 
 from cli.client import connect, node_options
 from cli.grant_request import build_request_body, request_options
-from cli.grant_submit import submit_grant_record
+from cli.grant_submit import check_approval, submit_grant_record
 from cli.grant_text import (
     format_status,
     summarize_version,
@@ -79,13 +79,14 @@ def emergency_confirm(writer: Writer, grant_id: str) -> None:
 
     The command prints the terms and, on a terminal, asks before it signs.
     """
+    path = f"/v1/emergencies/{grant_id}/confirm"
     if writer.output.is_table:
         details = writer.client.get(f"/v1/grants/{grant_id}", consistent=True)
-        summary = summarize_version(details, writer.client.zone)
+        summary = check_approval(writer, path, None, summarize_version(details, writer.client.zone))
         print_summary(f"emergency {details['grant_id']}", summary)
         if not writer.dry_run:
             confirm_on_terminal("Confirm the emergency?")
-    submit_grant_record(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
+    submit_grant_record(writer, path, None, grant_id)
 
 
 @emergency.command("review")

@@ -83,6 +83,26 @@ def submit_grant_record(
         console.print(f"next: {details['consumer']} {use}", markup=False)
 
 
+def check_approval(
+    writer: Writer, path: str, body: Any, summary: dict[str, list[str]]
+) -> dict[str, list[str]]:
+    """Dry-run an approval, and return the summary of its terms with any further warnings.
+
+    Raises:
+        CommandError: It would be refused, so nobody should be asked to confirm it.
+    """
+    if writer.dry_run or writer.idempotency_key:  # the request itself has the right outcome
+        return summary
+    preview = writer.client.write("POST", path, body, dry_run=True)
+    if not preview["allowed"]:
+        message = f"{preview['code']}: {preview['detail']}"
+        raise CommandError(message, preview["remedy"], code=preview["code"])
+    shown = {line for lines in summary.values() for line in lines}
+    return summary | {
+        "Warning": [each for each in preview.get("warnings", ()) if each not in shown]
+    }
+
+
 def _confirm_ambiguity(writer: Writer, path: str, body: Any) -> None:
     """On a terminal, ask before terms are signed that would stop an application. Raises Abort."""
     if writer.dry_run or not (

@@ -52,6 +52,9 @@ RESERVED_NAME_MESSAGE = (
     "choose another name"
 )
 
+SUBJECT_FIELD_CHANGED = Refusal("incompatible-change", "the subject field")
+CHANGE_FIELD_CHANGED = Refusal("incompatible-change", "the change column")
+
 
 def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     """Publish a new dataset."""
@@ -93,7 +96,7 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     if refusal is not None:
         return refusal
     if current.subject_field != description.subject_field:
-        return Refusal("incompatible-change", "the subject field")
+        return SUBJECT_FIELD_CHANGED
     old_about, new_about = dict(current.about), dict(description.about)
     kept = [name for name, _ in current.fields if name in types]
     if any(old_about.get(name) != new_about.get(name) for name in kept):
@@ -106,7 +109,7 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     if problem is not None:
         return Refusal("incompatible-change", problem)
     if current.change_field not in (None, description.change_field):
-        return Refusal("incompatible-change", "the change column")
+        return CHANGE_FIELD_CHANGED
     if body.derived_from != current.offer.derived_from:
         return Refusal("incompatible-change", "the grants from which it is derived")
     if body.delivery != current.offer.delivery:

@@ -405,20 +405,12 @@ class BlockExecution:
             return False
 
     def dry_run(
-        self,
-        kind: str,
-        body: Any,
-        *,
-        department: str,
-        actor: str,
-        items: int,
-        document: bytes | None = None,
+        self, kind: str, body: Any, *, department: str, actor: str, items: int
     ) -> Refusal | None:
         """Dry-run a contract on a record body and return its refusal, if any.
 
         Args:
-            items: Number of items that the record would attach.
-            document: The document that it would attach.
+            items: Number of items that the record would attach. Documents are not supported.
         """
         contract = get_contract(kind, rules=self.rules)
         assert contract is not None, "callers pass only registered kinds"
@@ -427,7 +419,7 @@ class BlockExecution:
             actor=actor,
             record_id=bytes(32),
             created_ms=self._time_ms,
-            document=document,
+            document=None,
             items=items,
         )
         self._state.begin()

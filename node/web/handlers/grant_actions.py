@@ -1,12 +1,15 @@
-"""Finds what a department can do with a grant, by dry-running a record for each action."""
+"""Finds what a department can do with a grant or request of a dataset, by dry-running records."""
+
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from contracts.access_modes import default_modes
 from contracts.admission import find_admission_refusal
-from contracts.catalogue import get_dataset
+from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import find_inactive_department_refusal
 from contracts.dataset_lifecycle import is_offered
-from contracts.emergencies import EmergencyConfirm, EmergencyReview
+from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import (
     Grant,
     GrantAccept,
@@ -15,12 +18,15 @@ from contracts.grants import (
     GrantDecision,
     GrantDefer,
     GrantReply,
+    GrantRequest,
     find_closure_refusal,
     needs_consent,
 )
+from contracts.limits import Limits
 from contracts.refusals import Refusal
 from contracts.state import View
 from contracts.state_machine import BlockExecution
+from contracts.vocabularies import get_current_terms
 from ledger.codec import Format
 from ledger.types import Height
 from node.web.handlers.context import DepartmentContext
@@ -83,14 +89,48 @@ def find_action_refusals(
     return refusals
 
 
+class RequestRefusals(NamedTuple):
+    """Why a department cannot ask for a dataset on any terms, or None if it can."""
+
+    request: Refusal | None
+    emergency: Refusal | None
+
+
+def find_request_refusals(
+    department: DepartmentContext, view: View, dataset: Dataset, *, now_ms: int
+) -> RequestRefusals:
+    """Try an ordinary request and an emergency with the terms that ask for the least."""
+    terms = build_least_terms(view, dataset, now_ms=now_ms)
+    start = EmergencyStart(terms, "dry run")
+    return RequestRefusals(
+        find_dry_run_refusal(department, view, "grant.request", terms, now_ms=now_ms),
+        find_dry_run_refusal(department, view, "emergency.start", start, now_ms=now_ms),
+    )
+
+
+def build_least_terms(view: View, dataset: Dataset, *, now_ms: int) -> GrantRequest:
+    """Return valid terms for one exchange of one field, in the modes that an emergency allows."""
+    vocabulary = get_current_terms(view)
+    bases = sorted(vocabulary.legal_bases, key=lambda name: name in vocabulary.consent_bases)
+    subject_field = None if dataset.service else dataset.subject_field
+    return GrantRequest(
+        provider=dataset.publisher,
+        dataset=dataset.offer.name,
+        fields=(subject_field or dataset.fields[0][0],),
+        purpose=vocabulary.purposes[0],
+        description="",
+        legal_basis=bases[0],
+        legal_reference="",
+        valid_from_ms=now_ms,
+        valid_until_ms=now_ms + 1,
+        limits=Limits(exchanges_max=1),
+        onward=False,
+        modes=("lookup",) if subject_field else default_modes(dataset, limits_subjects=False),
+    )
+
+
 def find_dry_run_refusal(
-    department: DepartmentContext,
-    view: View,
-    kind: str,
-    body: Format,
-    *,
-    now_ms: int,
-    document: bytes | None = None,
+    department: DepartmentContext, view: View, kind: str, body: Format, *, now_ms: int
 ) -> Refusal | None:
     """Return why the node or the next block would refuse the department's record. Signs nothing."""
     node = department.node
@@ -112,6 +152,6 @@ def find_dry_run_refusal(
     name = department.name
     return (
         execution.find_author_refusal(kind, body, name)
-        or execution.dry_run(kind, body, department=name, actor="", items=0, document=document)
+        or execution.dry_run(kind, body, department=name, actor="", items=0)
         or find_admission_refusal(view, kind, body, time_ms=now_ms)
     )

@@ -27,6 +27,7 @@ from node.web.handlers.grant_choice import (
     list_held_grants,
 )
 from node.web.handlers.grant_directory import GrantName
+from node.web.handlers.grant_overlap import warn_of_readable_fields
 from node.web.handlers.grant_versions import (
     GrantVersion,
     find_held_terms,
@@ -35,6 +36,8 @@ from node.web.handlers.grant_versions import (
 )
 
 _ENGLISH = Language("en")
+
+_ENDING_KINDS = ("grant.suspend", "grant.revoke", "grant.withdraw")
 
 
 def list_terms_warnings(
@@ -52,7 +55,7 @@ def list_terms_warnings(
 
 
 async def list_record_warnings(department: DepartmentContext, record: Record) -> list[str]:
-    """Return the warnings about the terms that a valid record requests or approves, if any.
+    """Return the warnings about the terms that a valid record requests, approves or ends.
 
     The result is the same before and after the record is executed.
     """
@@ -62,13 +65,24 @@ async def list_record_warnings(department: DepartmentContext, record: Record) ->
     grant_id, terms, current = getattr(body, "grant_id", record.record_id), body, None
     if isinstance(body, GrantAmend | EmergencyStart):
         terms = body.request
+    grant = get_grant(view, grant_id)
+
+    async def warn_of_readable(withheld: set[str]) -> list[str]:
+        if grant is None or not withheld:
+            return []
+        now_ms = department.node.ledger_clock.now_ms()
+        warn = partial(warn_of_readable_fields, titles={}, now_ms=now_ms)
+        return [row.text for row in await in_thread(warn, _ENGLISH, view, grant, withheld)]
+
+    if grant is not None and record.header.kind in _ENDING_KINDS:
+        return await warn_of_readable(set(grant.request.fields))
     if isinstance(body, GrantAmend | GrantApprove | EmergencyConfirm):
-        grant = get_grant(view, grant_id)
         versions = (
             [] if grant is None else await _read(grant.events.count, list_versions, view, grant)
         )
         if not isinstance(body, GrantAmend):
-            return _list_approval_warnings(view, versions, body)
+            warnings, withheld = _describe_approval(view, versions, body)
+            return warnings + await warn_of_readable(withheld)
         ids = [each.record_id for each in versions] + [record.record_id]
         current = _get_last_approved(versions[: ids.index(record.record_id)])
     if not isinstance(terms, GrantRequest):
@@ -81,7 +95,11 @@ async def list_record_warnings(department: DepartmentContext, record: Record) ->
         current=current,
         is_emergency=isinstance(body, EmergencyStart),
     )
-    return [row.text for row in rows] + list_terms_warnings(view, terms, current=current)
+    return [
+        *(row.text for row in rows),
+        *list_terms_warnings(view, terms, current=current),
+        *await warn_of_readable({*(current or terms).fields} - {*terms.fields}),
+    ]
 
 
 async def _read[Result](count: int, read: Callable[..., Result], *arguments: object) -> Result:
@@ -89,19 +107,17 @@ async def _read[Result](count: int, read: Callable[..., Result], *arguments: obj
     return read(*arguments) if count <= INLINE_GRANTS_MAX else await in_thread(read, *arguments)
 
 
-def _list_approval_warnings(
+def _describe_approval(
     view: View, versions: list[GrantVersion], body: GrantApprove | EmergencyConfirm
-) -> list[str]:
+) -> tuple[list[str], set[str]]:
+    """Return the warnings about the approved terms, and the fields that they leave out."""
     number, part = (body.version, body.part) if isinstance(body, GrantApprove) else (1, None)
     if number > len(versions):  # not durable here yet
-        return []
-    version = versions[number - 1]
-    return list_terms_warnings(
-        view,
-        narrow_terms(view, version.allowed, part),
-        current=_get_last_approved(versions[: number - 1]),
-        requested=version.requested,
-    )
+        return [], set()
+    version, current = versions[number - 1], _get_last_approved(versions[: number - 1])
+    terms = narrow_terms(view, version.allowed, part)
+    withheld = {*version.requested.fields, *(current or terms).fields} - {*terms.fields}
+    return list_terms_warnings(view, terms, current=current, requested=version.requested), withheld
 
 
 def _get_last_approved(versions: list[GrantVersion]) -> GrantRequest | None:

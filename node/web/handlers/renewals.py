@@ -18,15 +18,18 @@ import msgspec
 
 from common.i18n import N_
 from common.terms.grant_changes import classify_change
+from contracts.grant_lifecycle import find_sharing_refusal
 from contracts.grants import (
     Grant,
     GrantAmend,
     GrantApprove,
     find_closure_refusal,
+    find_parties_refusal,
     get_approvers,
     get_next_action,
     is_portal_request,
 )
+from contracts.refusals import Refusal
 from node.errors import Unavailable, describe_unavailable
 from node.replication.runtime.node import Wait
 from node.replication.storage.ledger_view import LedgerView
@@ -226,6 +229,26 @@ def find_approval_obstacle(
     ):
         return "refused-before"
     return "suspended" if grant.status == "suspended" else None
+
+
+def find_renewal_refusal(view: LedgerView, grant: Grant) -> Refusal | None:
+    """Return why the dataset or the parties rule out a renewal, whatever its dates."""
+    dataset = get_grant_dataset(view, grant)
+    return find_parties_refusal(view, grant, dataset) or find_sharing_refusal(view, grant.request)
+
+
+def is_ready_for_request(view: LedgerView, grant: Grant, department: str, *, now_ms: int) -> bool:
+    """Return True if a department can include a grant in a bulk renewal."""
+    obstacle = find_request_obstacle(view, grant, department, now_ms=now_ms)
+    return obstacle is None and find_renewal_refusal(view, grant) is None
+
+
+def is_ready_for_approval(view: LedgerView, grant: Grant, department: str, *, now_ms: int) -> bool:
+    """Return True if a department can include a grant's pending version in a bulk approval."""
+    if grant.pending is None:
+        return False
+    obstacle = find_approval_obstacle(view, grant, department, grant.pending.version, now_ms=now_ms)
+    return obstacle is None and find_renewal_refusal(view, grant) is None
 
 
 async def _write_all(

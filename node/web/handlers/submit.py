@@ -10,7 +10,7 @@ from contracts.admission import ADMISSION_KINDS, find_admission_refusal
 from contracts.emergencies import EmergencyReview
 from contracts.governance import Propose
 from contracts.grants import GrantDecision
-from contracts.refusals import REFUSALS
+from contracts.refusals import REFUSALS, Refusal
 from contracts.registry import CONTRACTS, decode_body, find_body_text_error
 from ledger.codec import Format
 from ledger.errors import Malformed
@@ -316,6 +316,11 @@ def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResul
         detail=refusal.detail,
         remedy=REFUSALS[refusal.code].remedy,
     )
+
+
+def refusal_problem(refusal: Refusal) -> Problem:
+    """Return the problem for a record that would be refused."""
+    return Problem("refused", refusal.detail, code=refusal.code)
 
 
 def rejection_problem(outcome: ports.Rejected, **extra: Any) -> Problem:

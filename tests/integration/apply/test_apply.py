@@ -463,3 +463,21 @@ def test_repeated_proposal_names_the_open_one(provider: Steward) -> None:
         for value in (77, 77, 78)
     )
     assert first == second != other
+
+
+def test_commands_state_what_closing_and_withdrawing_do_to_grants(
+    provider: Steward, consumer: Steward, offer: Body, terms: Body
+) -> None:
+    granted, pending = (
+        consumer.client.post("/v1/grants", terms | {"description": text})["record_id"]
+        for text in ("rent", "meals")
+    )
+    provider.act(granted, "approve")
+    file = provider.write(offer | {"sharing": "closed"})
+    for command in (("apply", file, "--dry-run"), ("dataset", "change", file)):
+        status = 1 if command[0] == "apply" else 0
+        output = provider.run(*command, "--skip-source-check", status=status).output
+        assert "can still release data: service-desk (1)" in output
+    output = provider.run("dataset", "withdraw", offer["name"], "--reason", "closed").output
+    assert output.count("service-desk (1)") == 2
+    assert "ended (the dataset is withdrawn)" in consumer.run("grant", "show", pending).output

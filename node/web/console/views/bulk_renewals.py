@@ -34,6 +34,7 @@ from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.renewals import REASONS, RenewalResult
 from node.web.handlers.schemas.sharing import RENEWALS_MAX
+from node.web.handlers.submit import refusal_problem
 
 STATUSES = {"": N_("Not ended"), "expired": N_("Expired")}
 """The grants that a consumer can choose from. Expired ones are never selected by default."""
@@ -153,7 +154,22 @@ def _select(ctx: PageContext, filters: dict[str, str], *, is_approval: bool) -> 
         grant_filter = GrantFilter(ctx, view, filters)
         find = _iter_approvals if is_approval else _iter_requests
         found = sorted(find(ctx, view, grant_filter), key=lambda each: each[0].end_ms)
-        qualified = [(grant, version) for grant, version, reason in found if reason is None]
+        qualified, left_out = [], []
+        for grant, version, reason in found:
+            refusal = None if reason else renewals.find_renewal_refusal(view, grant)
+            if reason is None and refusal is None:
+                qualified.append((grant, version))
+                continue
+            left_out.append(
+                RenewalResult(
+                    grant_id=grant.grant_id.hex(),
+                    version=version,
+                    outcome="skipped",
+                    grant=grant,
+                    reason=reason,
+                    problem=None if refusal is None else refusal_problem(refusal),
+                )
+            )
         rows = [
             _build_row(
                 ctx,
@@ -165,17 +181,6 @@ def _select(ctx: PageContext, filters: dict[str, str], *, is_approval: bool) -> 
             for grant, version in qualified[:RENEWALS_MAX]
         ]
         members = grant_filter.list_departments()
-    left_out = [
-        RenewalResult(
-            grant_id=grant.grant_id.hex(),
-            version=version,
-            outcome="skipped",
-            grant=grant,
-            reason=reason,
-        )
-        for grant, version, reason in found
-        if reason is not None
-    ]
     return {
         "rows": rows,
         "unlisted_count": len(qualified) - len(rows),

@@ -7,16 +7,18 @@ from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
 from common.i18n import N_
+from common.terms.dataset_grants import describe_closing
 from common.terms.rows import Row
 from contracts.access_modes import default_modes
 from contracts.calendars import DAY_MS
-from contracts.catalogue import Dataset, Description, get_dataset
+from contracts.catalogue import Dataset, Description
+from contracts.consortium import find_inactive_department_refusal
 from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from contracts.limits import Limits
-from contracts.state import View
+from contracts.policies import get_policy
 from contracts.vocabularies import get_current_terms
-from node.errors import LocalizedText
+from node.replication.storage.ledger_view import LedgerView
 from node.roles import READER_ROLES
 from node.web.console.cells import CellBuilder
 from node.web.console.confirmation import require_confirmation
@@ -29,17 +31,20 @@ from node.web.console.page_context import (
 )
 from node.web.console.paging import select_page
 from node.web.console.tables import Table, is_download, last_day_cell
-from node.web.console.views.grant_actions import get_write_options
+from node.web.console.views.dataset_path import get_path_dataset
+from node.web.console.views.dataset_withdrawal import find_withdrawal_refusal, list_open_grants
+from node.web.console.views.grant_actions import check_record, get_write_options, is_retry
 from node.web.console.views.grant_history import dataset_title
 from node.web.console.views.publish_dataset import get_number_title
 from node.web.console.views.terms_form import TermsForm
 from node.web.handlers.catalogue_search import QUERY_LENGTH_MAX, DatasetSearch, is_internal
+from node.web.handlers.grant_actions import find_request_refusals
 from node.web.handlers.grant_warnings import list_choice_warnings
 from node.web.handlers.grants import YEAR_MS
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import WriteResult
-from node.web.handlers.submit import write
+from node.web.handlers.submit import refusal_problem, write
 
 PAGE_SIZE = 50
 """Datasets per page."""
@@ -132,13 +137,15 @@ async def _submit_request(ctx: PageContext) -> str:
     """Validate the form, request the grant and return its id. Raises Problem."""
     if ctx.token.role != "steward":
         raise Problem("wrong-role", "", roles=("steward",))
-    form = _build_form(ctx, _get_dataset(ctx, ctx.department.node.view()))
+    form = _build_form(ctx, get_path_dataset(ctx, ctx.department.node.view()))
     terms = form.parse("description", "purpose", "basis", "until")
     terms = replace(terms, purpose=ctx.form["purpose"], legal_basis=ctx.form["basis"])
 
     def build_body(first_attempt: GrantRequest | None) -> GrantRequest:
         return replace(terms, valid_from_ms=(first_attempt or terms).valid_from_ms)
 
+    if not is_retry(ctx):
+        await check_record(ctx, "grant.request", terms)
     if warnings := await list_choice_warnings(ctx.department, ctx.translator, terms):
         await run_sync(_confirm_request, ctx, terms, warnings)
     options = get_write_options(ctx)
@@ -171,23 +178,11 @@ def _build_form(ctx: PageContext, dataset: Dataset) -> TermsForm:
     return TermsForm(ctx, dataset, blank)
 
 
-def _get_dataset(ctx: PageContext, view: View) -> Dataset:
-    """Return the dataset in the page's path. Raises Problem."""
-    publisher, name = ctx.path_name("publisher"), ctx.path_name("name")
-    dataset = get_dataset(view, publisher, name)
-    if dataset is None:
-        dataset_id = f"{publisher}/{name}"
-        raise Problem(
-            "not-found", LocalizedText("dataset %(name)s does not exist", name=dataset_id)
-        )
-    return dataset
-
-
 def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
     publisher, name = ctx.path_name("publisher"), ctx.path_name("name")
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
-        dataset = _get_dataset(ctx, view)
+        dataset = get_path_dataset(ctx, view)
         description = load_description(view, publisher, name, ctx.translator)
         approved = ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms)
         grants = [
@@ -199,7 +194,8 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         consumers = _build_consumers_table(ctx, CellBuilder(ctx, view), grants)
         terms = get_current_terms(view)
         is_on_offer = is_offered(view, dataset)
-    own_department = ctx.department.name
+        actions = _describe_actions(ctx, view, dataset, now_ms)
+        policy = _read_policy(ctx, view, dataset) if is_on_offer else None
     terms_form = _build_form(ctx, dataset)
     context: dict[str, Any] = {
         "dataset": dataset,
@@ -214,15 +210,49 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "terms": terms,
         "terms_form": terms_form,
         "form": ctx.form or terms_form.initial,
-        "may_request": ctx.token.role == "steward"
-        and own_department != publisher
-        and is_on_offer
-        and dataset.offer.sharing != "closed",
+        "policy": policy,
+        **actions,
         "problem": problem,
         "idempotency_key": ctx.idempotency_key(problem),
     }
     status = 200 if problem is None else 422
     return ctx.render("dataset.html", status=status, sharing_labels=SHARING_LABELS, **context)
+
+
+def _describe_actions(
+    ctx: PageContext, view: LedgerView, dataset: Dataset, now_ms: int
+) -> dict[str, Any]:
+    """Return what the user can do with a dataset, and why she cannot request it."""
+    publisher, name = dataset.publisher, dataset.offer.name
+    is_steward = ctx.token.role == "steward" and ctx.token.covers(f"{publisher}/{name}")
+    is_open_to_user = is_steward and is_offered(view, dataset)
+    is_publisher = is_open_to_user and publisher == ctx.department.name
+    refusals = refusal = None
+    if is_open_to_user and not is_publisher:
+        refusals = find_request_refusals(ctx.department, view, dataset, now_ms=now_ms)
+        refusal = refusals.request
+    is_closed = is_publisher and dataset.offer.sharing == "closed"
+    return {
+        "may_request": refusals is not None and refusals.request is None,
+        "may_declare": refusals is not None and refusals.emergency is None,
+        "request_refusal": refusal and refusal_problem(refusal),
+        "may_edit": is_publisher
+        and find_inactive_department_refusal(view, publisher) is None
+        and (dataset.service is not None or name in ctx.department.sources.datasets),
+        "may_withdraw": is_publisher and find_withdrawal_refusal(ctx, view, name) is None,
+        "closing_rows": is_closed
+        and describe_closing(ctx.translator, list_open_grants(ctx, view, dataset)),
+    }
+
+
+def _read_policy(ctx: PageContext, view: LedgerView, dataset: Dataset) -> str | None:
+    """Return the text of a dataset's policy, "" if it has none, or None if it is out of scope."""
+    if not ctx.token.covers(f"{dataset.publisher}/{dataset.offer.name}"):
+        return None
+    policy = get_policy(view, dataset.publisher, dataset.offer.name)
+    if policy is None or policy.document is None:
+        return ""
+    return ctx.department.approver.read_policy(policy.document)
 
 
 def _build_consumers_table(ctx: PageContext, cells: CellBuilder, grants: list[Grant]) -> Table:

@@ -9,7 +9,7 @@ names, or the suspension, hold or question.
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
@@ -17,7 +17,16 @@ from msgspec.structs import replace
 from common.i18n import N_
 from common.terms.rows import Row
 from common.typed_numbers import mask_numbers
-from contracts.grants import Grant, GrantApprove, GrantRequest, get_next_action, intersect_approval
+from contracts.grants import (
+    Grant,
+    GrantApprove,
+    GrantRequest,
+    find_grant_refusal,
+    find_grant_usability_refusal,
+    get_next_action,
+    intersect_approval,
+)
+from contracts.refusals import Refusal
 from contracts.resident_number import get_patterns
 from contracts.state import View
 from ledger.codec import Format
@@ -34,12 +43,13 @@ from node.web.handlers.grant_actions import (
     find_dry_run_refusal,
 )
 from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.grant_overlap import warn_of_readable_fields
 from node.web.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.public_text import check_public_text
 from node.web.handlers.scope import get_visible_grant
-from node.web.handlers.submit import WriteOptions, write
+from node.web.handlers.submit import WriteOptions, refusal_problem, write
 
 COMMENT_MAX = 500
 """Maximum length of a reason, question or answer, in characters."""
@@ -84,7 +94,7 @@ def list_actions(ctx: PageContext, view: View, grant: Grant, now_ms: int) -> Off
         if refusal is None or ctx.department.name in awaited.departments:
             decisions = [action for action in allowed if action in responses]
             if refusal is not None:
-                blocking_refusal = Problem("refused", refusal.detail, code=refusal.code)
+                blocking_refusal = refusal_problem(refusal)
     others = [action for action in allowed if action not in decisions]
     return OfferedActions(
         decisions, others, _get_targets(grant, ctx.department.name), blocking_refusal
@@ -202,7 +212,7 @@ def _check_rules(ctx: PageContext, kind: str, body: Format) -> None:
     with open_snapshot(ctx.department) as view:
         refusal = find_dry_run_refusal(ctx.department, view, kind, body, now_ms=now_ms)
     if refusal is not None:
-        raise Problem("refused", refusal.detail, code=refusal.code)
+        raise refusal_problem(refusal)
 
 
 def confirm_action(
@@ -216,22 +226,57 @@ def confirm_action(
 ) -> None:
     """Require confirmation of a decision about `terms`, with its comment as signed. Blocks."""
     with open_snapshot(ctx.department) as view:
-        comment = masked = str(ctx.form.get(decision, ""))
-        if is_masked:
-            masked = mask_numbers(get_patterns(view), comment)
+        now_ms = ctx.department.node.ledger_clock.now_ms()
         description = load_description(view, terms.provider, terms.dataset, ctx.translator)
-        awaited = get_next_action(view, grant, time_ms=ctx.department.node.ledger_clock.now_ms())
+        awaited = get_next_action(view, grant, time_ms=now_ms)
         deciders = () if awaited is None else awaited.departments
+        readable = warn_of_readable_fields(
+            ctx.translator,
+            view,
+            grant,
+            _list_withheld_fields(grant, decision, terms),
+            titles={field.name: field.title for field in description.fields},
+            now_ms=now_ms,
+        )
+        obstacle = _find_obstacle(view, grant, now_ms)
         require_confirmation(
             ctx,
             "confirm_grant.html",
             grant=replace(grant, original_request=None),  # this decision did not narrow it
             decision=decision,
-            comment=masked,
-            warning=MASKED_WARNING if masked != comment else None,
+            obstacle=obstacle and refusal_problem(obstacle),
             terms=terms,
-            warnings=list(warnings),
+            warnings=[*readable, *warnings],
             what=grant_title(view, grant, ctx.translator),
             has_subjects=description.subject_field is not None,
             others=[name for name in deciders if name != ctx.department.name],
+            **preview_text(view, str(ctx.form.get(decision, "")), is_masked=is_masked),
         )
+
+
+def preview_text(view: View, text: str, *, is_masked: bool = True) -> dict[str, Any]:
+    """Return the template variables `comment`, a text as it will be signed, and its `warning`."""
+    masked = mask_numbers(get_patterns(view), text) if is_masked else text
+    return {"comment": masked, "warning": MASKED_WARNING if masked != text else None}
+
+
+def _list_withheld_fields(grant: Grant, decision: str, terms: GrantRequest) -> set[str]:
+    """Return the granted or requested fields that the grant will not allow after a decision."""
+    if decision in ("approve", "amend"):
+        return {*grant.request.fields, *grant.latest_request.fields} - {*terms.fields}
+    if decision == "refuse":
+        kept = () if grant.status == "requested" else grant.request.fields
+        return {*grant.latest_request.fields} - {*kept}
+    is_ending = decision in ("suspend", "revoke", "withdraw", "unjustified")
+    return set(grant.request.fields) if is_ending else set()
+
+
+def _find_obstacle(view: View, grant: Grant, now_ms: int) -> Refusal | None:
+    """Return what keeps an approved grant from giving access, apart from suspensions."""
+    if grant.status not in ("approved", "suspended"):
+        return None
+    resumed = replace(grant, status="approved")
+    refusal = find_grant_refusal(view, resumed, time_ms=now_ms)
+    if refusal is None or refusal.code == "outside-hours":
+        return find_grant_usability_refusal(view, resumed, time_ms=now_ms)
+    return refusal

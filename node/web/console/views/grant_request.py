@@ -53,6 +53,7 @@ from node.web.handlers.catch_up import resolve_grant_id
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.grant_directory import GrantName
+from node.web.handlers.grant_overlap import name_grant
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.serializers import retention_view
@@ -84,6 +85,7 @@ class FieldRow(NamedTuple):
 
     Attributes:
         about: The field that identifies the further person whom this field is about, if any.
+        other_grant: Names another grant under which the consumer reads it, or is empty.
         operation: Set if the field is an operation of a service.
     """
 
@@ -93,6 +95,7 @@ class FieldRow(NamedTuple):
     about: str | None
     readable_now: bool
     readable_after: bool
+    other_grant: str
     operation: Operation | None = None
 
     @property
@@ -244,20 +247,22 @@ def _field_rows(
     }
     # An approved amendment replaces the fields of its own grant.
     readable_elsewhere = {
-        name
+        name: other
         for other in active_grants
         if other.request.dataset == request.dataset and other.grant_id != grant.grant_id
         for name in other.request.fields
     }
 
     def build_row(field: Field, operation: Operation | None) -> FieldRow:
+        other = readable_elsewhere.get(field.name)
         return FieldRow(
             field.name,
             field.title,
             field.meaning,
             None if field.about == description.subject_field else field.about,
             field.name in readable,
-            field.name in request.fields or field.name in readable_elsewhere,
+            field.name in request.fields or other is not None,
+            "" if other is None else name_grant(ctx.translator, other),
             operation,
         )
 

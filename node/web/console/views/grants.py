@@ -31,6 +31,7 @@ from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem
+from node.web.handlers.renewals import is_ready_for_approval, is_ready_for_request
 from node.web.statistics.reader import Selection
 
 PAGE_SIZE = 50
@@ -124,6 +125,8 @@ def _show_grants(ctx: PageContext) -> PageResponse:
                 rows.append(_build_row(ctx, view, grant_filter.cells, grant, grant_filter.now_ms))
             last_searched = grant_id
         members = grant_filter.list_departments()
+        bulk_filters = {name: filters[name] for name in BULK_FILTERS if filters[name]}
+        may_renew, may_approve = _find_bulk_actions(ctx, view, bulk_filters)
     _ = ctx.translator
     headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Fields")]
     headings += [_("Status"), _("Last day"), _("Last use"), _("Receipts")]
@@ -138,9 +141,35 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         scopes=SCOPES,
         statuses=STATUSES,
         members=members,
-        bulk_filters={name: filters[name] for name in BULK_FILTERS if filters[name]},
+        bulk_filters=bulk_filters,
+        may_renew=may_renew,
+        may_approve=may_approve,
         first_url=after and f"?{urlencode(filters)}",
         next_url=cursor and f"?{urlencode(filters | {'after': cursor})}",
+    )
+
+
+def _find_bulk_actions(
+    ctx: PageContext, view: LedgerView, filters: Mapping[str, str]
+) -> tuple[bool, bool]:
+    """Return whether any matching grant can be renewed in bulk, and any renewal approved."""
+    if ctx.token.role != "steward":
+        return False, False
+    grant_filter = GrantFilter(ctx, view, {**dict.fromkeys(FILTERS, ""), **filters, "scope": "all"})
+    name, now_ms = ctx.department.name, grant_filter.now_ms
+    held = ctx.open_grants.ending(view, name, now_ms=now_ms, until_ms=2**63)
+    awaiting = ctx.open_grants.for_department(view, name, now_ms=now_ms, until_ms=0)
+    return (
+        any(
+            now_ms < grant.end_ms
+            and is_ready_for_request(view, grant, name, now_ms=now_ms)
+            and grant_filter.matches(grant)
+            for grant in held
+        ),
+        any(
+            is_ready_for_approval(view, grant, name, now_ms=now_ms) and grant_filter.matches(grant)
+            for grant in awaiting
+        ),
     )
 
 

@@ -12,6 +12,7 @@ from pydantic import ValidationError
 from starlette.datastructures import FormData
 
 from common.i18n import N_
+from common.terms.dataset_grants import describe_closing
 from common.terms.datasets import list_dataset_rows
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
@@ -26,6 +27,8 @@ from contracts.catalogue import (
     get_dataset,
 )
 from contracts.consortium import get_active_departments, get_member, get_setting
+from contracts.dataset_lifecycle import CHANGE_FIELD_CHANGED, SUBJECT_FIELD_CHANGED
+from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number
 from contracts.retention import retention_min_ms
 from node.gateway.sources.service import ServiceSource
@@ -38,6 +41,7 @@ from node.web.console.page_context import (
     validate_characters,
     validation_problem,
 )
+from node.web.console.views.dataset_withdrawal import list_open_grants
 from node.web.console.views.translation_inputs import TranslationInputs
 from node.web.handlers.datasets import (
     change_dataset,
@@ -55,7 +59,7 @@ from node.web.handlers.schemas.sharing import (
     PublishResult,
 )
 from node.web.handlers.serializers import to_jsonable
-from node.web.handlers.submit import WriteOptions
+from node.web.handlers.submit import WriteOptions, refusal_problem
 
 CLASSIFICATIONS = ("public", "internal", "personal", "sensitive")
 SHARING_CLASSES = ("open", "conditional", "closed")
@@ -95,6 +99,8 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
     """Show a source's columns, or publish the selected ones as a dataset."""
     name = ctx.path_params["name"]
     dataset = get_dataset(ctx.department.node.view(), ctx.department.name, name)
+    if dataset is not None and dataset.status == "withdrawn" and not ctx.form:
+        return ctx.redirect(f"/console/catalogue/{ctx.department.name}/{name}")
     source = ctx.department.sources.for_dataset(name)
     if dataset.service if dataset else isinstance(source, ServiceSource):
         return ctx.redirect(f"/console/publish-service?name={name}")
@@ -203,21 +209,36 @@ async def submit_dataset(
             return await publish_dataset(department, token, body, options)
         return await change_dataset(department, token, name, body, options)
 
-    # An operator installs a service's file after the steward has uploaded it here.
-    if body.service is None and not is_retry:
+    if not is_retry:
         preview = await write(dry_run=True)
         assert isinstance(preview, PublishDryRunResult), "it is a dry run"
-        if preview.code == "field-in-use":
-            raise Problem("refused", preview.detail or "", code=preview.code)  # before confirming
-        shown = str(ctx.form.get("skip_source_check", "")).split()
-        if preview.refusals or any(
-            _identify_finding(each) not in shown for each in preview.warnings
-        ):
-            raise SourceCheckFailed(preview.warnings, may_waive=not preview.refusals)
-        body = body.model_copy(update={"accepted_warnings": preview.warnings})
+        if preview.code is not None:
+            raise _explain_refusal(ctx, Refusal(preview.code, preview.detail or ""))
+        if body.service is None:  # an operator installs a service's file after its upload here
+            _check_findings(ctx, preview)
+            body = body.model_copy(update={"accepted_warnings": preview.warnings})
     await asyncio.to_thread(_confirm_dataset, ctx, body, dataset)
     check_version()  # reading the source can take seconds
     return (await write(dry_run=False)).warnings
+
+
+def _check_findings(ctx: PageContext, preview: PublishDryRunResult) -> None:
+    """Raise SourceCheckFailed unless the user has waived every finding about the source."""
+    shown = str(ctx.form.get("skip_source_check", "")).split()
+    if preview.refusals or any(_identify_finding(each) not in shown for each in preview.warnings):
+        raise SourceCheckFailed(preview.warnings, may_waive=not preview.refusals)
+
+
+def _explain_refusal(ctx: PageContext, refusal: Refusal) -> Problem:
+    """Return the problem for a refusal, which marks the input at fault if there is one."""
+    inputs = {SUBJECT_FIELD_CHANGED: "subject", CHANGE_FIELD_CHANGED: "change_field"}
+    if refusal in inputs and "file" not in ctx.form:
+        message = N_(
+            "This cannot be changed once the dataset is published. Restore the earlier choice, or "
+            "withdraw the dataset and publish another one."
+        )
+        return invalid_form({inputs[refusal]: ctx._(message)})
+    return refusal_problem(refusal)
 
 
 def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | None) -> None:
@@ -231,7 +252,19 @@ def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | Non
         published,
         department_title=partial(get_department_title, view, language=ctx.translator),
     )
-    require_confirmation(ctx, "confirm_dataset.html", dataset=dataset, offer=body, rows=rows)
+    closing_rows = []
+    if dataset is not None and body.sharing == "closed":
+        with open_snapshot(ctx.department) as snapshot:
+            grants = list_open_grants(ctx, snapshot, dataset)
+        closing_rows = describe_closing(ctx.translator, grants)
+    require_confirmation(
+        ctx,
+        "confirm_dataset.html",
+        dataset=dataset,
+        offer=body,
+        rows=rows,
+        closing_rows=closing_rows,
+    )
 
 
 def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> DatasetBody:

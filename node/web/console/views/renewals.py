@@ -7,13 +7,12 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
-from contracts.catalogue import get_dataset
-from contracts.consortium import find_inactive_department_refusal
-from contracts.dataset_lifecycle import is_offered
 from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.grant_cache import GrantCache
 from node.web.handlers.grant_dates import find_last_use_ms
+from node.web.handlers.grant_descriptions import get_grant_dataset
+from node.web.handlers.renewals import find_renewal_refusal
 
 GRANT_WARNING_MS = 30 * DAY_MS
 """A grant is listed as expiring this long before its end."""
@@ -97,15 +96,10 @@ def format_renewal_command(grant: Grant) -> str:
 
 
 def _is_renewable(view: LedgerView, grant: Grant) -> bool:
-    provider = grant.request.provider
-    dataset = get_dataset(view, provider, grant.request.dataset)
     return (
         grant.emergency is None
-        and dataset is not None
-        and is_offered(view, dataset)
-        and not dataset.is_access_log  # the nodes renew those grants
-        and find_inactive_department_refusal(view, provider) is None
-        and find_inactive_department_refusal(view, grant.consumer) is None
+        and not get_grant_dataset(view, grant).is_access_log  # the nodes renew those grants
+        and find_renewal_refusal(view, grant) is None
     )
 
 

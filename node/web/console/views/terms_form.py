@@ -5,6 +5,7 @@ as it is, even if the input cannot express it, such as an end in the middle of a
 """
 
 import re
+from collections.abc import Collection
 from decimal import Decimal
 from typing import Any
 
@@ -84,7 +85,11 @@ class TermsForm:
         """
         ctx = self._ctx
         errors = ctx.text_errors(*required, description=TEXT_MAX, reference=TEXT_MAX)
-        changes: dict[str, Any] = self._parse_checkboxes(errors)
+        changes: dict[str, Any] = self.parse_lists(errors)
+        if self._dataset.service is None:
+            changes["modes"] = self._parse_list("mode", TABLE_MODES, len(TABLE_MODES), errors)
+            if not changes["modes"]:
+                errors["mode"] = ctx._(N_("Select at least one kind of access."))
         for name, term in (("description", "description"), ("reference", "legal_reference")):
             if self._is_edited(name):
                 changes[term] = self._get_text(name)
@@ -100,28 +105,27 @@ class TermsForm:
             raise invalid_form(errors)
         return replace(self._terms, onward="onward" in ctx.form, **changes)
 
-    def _parse_checkboxes(self, errors: dict[str, str]) -> dict[str, tuple[str, ...]]:
+    def parse_lists(
+        self, errors: dict[str, str], *, fields_max: int = FIELDS_MAX
+    ) -> dict[str, tuple[str, ...]]:
+        """Return the selected `fields` and `applications`, and add any messages to `errors`."""
+        names = [name for name, _ in self._dataset.fields]
+        fields = self._parse_list("field", names, fields_max, errors)
+        if not fields:
+            errors["field"] = self._ctx._(N_("Select at least one field."))
+        applications = self._parse_list("applications", self.applications, APPLICATIONS_MAX, errors)
+        return {"fields": fields, "applications": applications}
+
+    def _parse_list(
+        self, name: str, choices: Collection[str], count_max: int, errors: dict[str, str]
+    ) -> tuple[str, ...]:
         ctx = self._ctx
-
-        def parse(name: str, choices: list[str], count_max: int) -> tuple[str, ...]:
-            selected = {str(value) for value in ctx.form.getlist(name) if value}
-            if not selected.issubset(choices):
-                errors[name] = ctx._(N_("The list has changed. Select from it again."))
-            elif len(selected) > count_max:
-                errors[name] = ctx._(N_("Select at most %(most)s."), most=count_max)
-            return tuple(sorted(selected))
-
-        lists = {
-            "fields": parse("field", [name for name, _ in self._dataset.fields], FIELDS_MAX),
-            "applications": parse("applications", self.applications, APPLICATIONS_MAX),
-        }
-        if not lists["fields"]:
-            errors["field"] = ctx._(N_("Select at least one field."))
-        if self._dataset.service is None:
-            lists["modes"] = parse("mode", list(TABLE_MODES), len(TABLE_MODES))
-            if not lists["modes"]:
-                errors["mode"] = ctx._(N_("Select at least one kind of access."))
-        return lists
+        selected = {str(value) for value in ctx.form.getlist(name) if value}
+        if not selected.issubset(choices):
+            errors[name] = ctx._(N_("The list has changed. Select from it again."))
+        elif len(selected) > count_max:
+            errors[name] = ctx._(N_("Select at most %(most)s."), most=count_max)
+        return tuple(sorted(selected))
 
     def _parse_limits(self, errors: dict[str, str]) -> Limits:
         ctx, terms = self._ctx, self._terms
