@@ -120,7 +120,7 @@ def test_withheld_field_is_said_to_stay_readable_under_another_grant(tmp_path: P
         form: dict[str, Any] = read_form(await desk(DATASET)) | request
         url = (await desk(DATASET, **form | {"basis": "dpv:LegalObligation"})).url.path
         page = await registry(url)
-        assert 'class="shut"><span class="due small">Still readable under' in page.text
+        assert 'class="shut"><span class="due small hint">Still readable under' in page.text
 
         async def read_warning(visit: ConsoleClient, path: str, **fields: Any) -> list[str]:
             text = read_text(await visit(path, stop_at_confirmation=True, **fields))

@@ -212,6 +212,8 @@ def test_page_follows_the_status_of_departments_and_datasets(tmp_path: Path) -> 
     async def scenario(stewards: Stewards) -> None:
         pair = stewards.pair
         await stewards.request()
+        page = await stewards.consoles["consumer"]("/console/catalogue/registry/people")
+        assert "Requires approval by all of: Registry, Tax Office." in page.text
         await stewards.act(f"{APPROVED} consumer:amend")
         await node_pair.pass_proposal(pair, SuspendDepartment("tax-office"))
         await stewards.compare("suspended co-approver")

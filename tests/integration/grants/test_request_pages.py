@@ -50,7 +50,7 @@ def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> Non
             ended = DatasetWithdraw("residents", "as agreed")
             await harness.write(harness.provider, "dataset.withdraw", ended)
             page = (await visit(f"/console/{grant}")).text
-            assert ">Ended</span>" in page and "Revoke the grant" in page
+            assert ">Ended</span>" in page and "Revoke the grant" not in page
             assert (
                 "No department currently has access." in (await visit(f"/console/{dataset}")).text
             )
@@ -68,8 +68,8 @@ def test_request_page_lists_required_approvers(tmp_path: Path) -> None:
             await harness.publish(shared, "dataset.change")
             await harness.consumer.node.read_barrier(timeout_s=5.0)
             page = (await visit(f"/console/{paths[0]}")).text
-            assert "Requires approval by all of: Registry, Service Desk." in page
-            # A consumer that has become a co-approver would approve its own amendment.
+            # A consumer that has become a co-approver would approve its own request or amendment.
+            assert "cannot request access" in page and "Submit request" not in page
             assert "Amend or renew" not in (await visit(f"/console/{paths[1]}")).text
 
     run(tmp_path, scenario)
