@@ -6,13 +6,14 @@ from functools import cache
 from urllib.parse import urlencode
 
 from common.i18n import N_
-from common.terms.grant_changes import CHANGE_LABELS, classify_change
+from common.terms.grant_changes import CHANGE_LABELS, Change, classify_change
 from contracts.consortium import get_active_departments
 from contracts.grants import (
     Grant,
+    find_closure_refusal,
     find_grant_usability_refusal,
-    find_retirement_refusal,
     get_grant,
+    get_next_action,
     has_ended,
     serves_my_data,
 )
@@ -30,6 +31,7 @@ from node.web.handlers.grant_descriptions import get_grant_dataset
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.pagination import PAGE_ROWS_MAX
 from node.web.handlers.problems import Problem
+from node.web.handlers.renewals import is_ready_for_approval, is_ready_for_request
 from node.web.statistics.reader import Selection
 
 PAGE_SIZE = 50
@@ -78,14 +80,18 @@ def get_grant_status(view: LedgerView, grant: Grant, now_ms: int) -> str:
         return grant.status
     if has_ended(view, grant, time_ms=now_ms):
         has_expired = now_ms >= grant.request.valid_until_ms
-        return (
-            "expired" if has_expired and find_retirement_refusal(view, grant) is None else "ended"
-        )
+        return "expired" if has_expired and find_closure_refusal(view, grant) is None else "ended"
     if grant.status != "approved":
         return grant.status
     return (
         "active" if find_grant_usability_refusal(view, grant, time_ms=now_ms) is None else "blocked"
     )
+
+
+def _get_pending_change(view: LedgerView, grant: Grant, now_ms: int) -> Change | None:
+    if get_next_action(view, grant, time_ms=now_ms) is None:
+        return None
+    return classify_change(grant, get_grant_dataset(view, grant))
 
 
 def is_lagging(ctx: PageContext) -> bool:
@@ -119,6 +125,8 @@ def _show_grants(ctx: PageContext) -> PageResponse:
                 rows.append(_build_row(ctx, view, grant_filter.cells, grant, grant_filter.now_ms))
             last_searched = grant_id
         members = grant_filter.list_departments()
+        bulk_filters = {name: filters[name] for name in BULK_FILTERS if filters[name]}
+        may_renew, may_approve = _find_bulk_actions(ctx, view, bulk_filters)
     _ = ctx.translator
     headings = [_("Purpose"), _("Consumer"), _("Dataset"), _("Provider"), _("Fields")]
     headings += [_("Status"), _("Last day"), _("Last use"), _("Receipts")]
@@ -133,9 +141,35 @@ def _show_grants(ctx: PageContext) -> PageResponse:
         scopes=SCOPES,
         statuses=STATUSES,
         members=members,
-        bulk_filters={name: filters[name] for name in BULK_FILTERS if filters[name]},
+        bulk_filters=bulk_filters,
+        may_renew=may_renew,
+        may_approve=may_approve,
         first_url=after and f"?{urlencode(filters)}",
         next_url=cursor and f"?{urlencode(filters | {'after': cursor})}",
+    )
+
+
+def _find_bulk_actions(
+    ctx: PageContext, view: LedgerView, filters: Mapping[str, str]
+) -> tuple[bool, bool]:
+    """Return whether any matching grant can be renewed in bulk, and any renewal approved."""
+    if ctx.token.role != "steward":
+        return False, False
+    grant_filter = GrantFilter(ctx, view, {**dict.fromkeys(FILTERS, ""), **filters, "scope": "all"})
+    name, now_ms = ctx.department.name, grant_filter.now_ms
+    held = ctx.open_grants.ending(view, name, now_ms=now_ms, until_ms=2**63)
+    awaiting = ctx.open_grants.for_department(view, name, now_ms=now_ms, until_ms=0)
+    return (
+        any(
+            now_ms < grant.end_ms
+            and is_ready_for_request(view, grant, name, now_ms=now_ms)
+            and grant_filter.matches(grant)
+            for grant in held
+        ),
+        any(
+            is_ready_for_approval(view, grant, name, now_ms=now_ms) and grant_filter.matches(grant)
+            for grant in awaiting
+        ),
     )
 
 
@@ -220,7 +254,7 @@ class GrantFilter:
             )
             and (
                 not filters["change"]
-                or filters["change"] == classify_change(grant, get_grant_dataset(view, grant))
+                or filters["change"] == _get_pending_change(view, grant, now_ms)
             )
             and self._dates.matches(view, grant)
         )
@@ -247,7 +281,7 @@ def _build_row(
         verdict = grant.emergency.review.verdict
         label += ctx._("; ") + ctx._(VERDICTS[verdict])
         is_warning = is_warning or verdict == "unjustified"
-    if change := classify_change(grant, get_grant_dataset(view, grant)):
+    if change := _get_pending_change(view, grant, now_ms):
         mark = ctx._(CHANGE_LABELS[change])
         label += ctx._("; ") + (mark if change == "new" else ctx._("Pending: %(mark)s", mark=mark))
         is_warning = is_warning or change == "wider"
