@@ -213,6 +213,7 @@ class History(NamedTuple):
     missing: list[str]
     person: PersonView
     uncovered: list[UncoveredDataset]
+    lacks_recent: bool
 
 
 async def prove_history(department: DepartmentContext, token: Token, id_token: str) -> History:
@@ -227,10 +228,11 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
     periods = await in_thread(_load_periods, department, executor=REQUEST_POOL)
     logs: dict[str, list[VerifiableAccessLog]] = {}
     missing: set[str] = set()
-    size_bytes = 0
+    size_bytes, lacks_recent = 0, False
     remedy = LocalizedText("the file could not be built; download each period instead")
     for period in periods.summarize():
         for result in await _query_period(department, person, periods, period.number):
+            lacks_recent |= bool(result.recent.accesses)
             if result.missing is not None:
                 missing.add(result.provider)
             if result.response is not None:
@@ -246,6 +248,7 @@ async def prove_history(department: DepartmentContext, token: Token, id_token: s
         missing=sorted(missing),
         person=describe_person(department, person.subject),
         uncovered=await list_uncovered(department, since_ms=0),
+        lacks_recent=lacks_recent,
     )
 
 

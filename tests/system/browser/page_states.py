@@ -260,7 +260,7 @@ def _decide(page: Page) -> None:
 def _upload_invalid_proof(page: Page) -> None:
     file = {"name": "proof.json", "mimeType": "application/json", "buffer": b"a letter"}
     select_proof(page, file)
-    page.locator("#result .notice").wait_for()
+    page.locator("#result .verdict").wait_for()
 
 
 def _sign_in(page: Page) -> None:
@@ -288,6 +288,7 @@ def _decline_consent(page: Page) -> None:
 
 def _open_about(page: Page) -> None:
     _sign_in(page)
+    page.locator("#reasons summary").click()
     page.locator("#about summary").click()
 
 
@@ -308,6 +309,26 @@ def _open_routine_run(page: Page) -> None:
 
 def _open_revocation(page: Page) -> None:
     page.locator("#actions [popovertarget=revoke-form]").click()
+
+
+def _open_exchange(page: Page) -> None:
+    _open_record(page)
+    page.locator("#exchanges a[href^='?exchange=']").first.click()
+    page.locator("#exchange").wait_for()
+
+
+def _declare_emergency(page: Page) -> None:
+    page.locator("#purpose").select_option(index=1)
+    page.locator("#basis").select_option(index=1)
+    page.locator("[name=field]").first.check()
+    fill_and_submit("situation", "the river floods the old town")(page)
+    page.locator("[name=confirmed]").wait_for()
+
+
+def _stop_sharing(page: Page) -> None:
+    page.locator("[name=sharing][value=closed]").check()
+    page.locator(SUBMIT_BUTTON).click()
+    page.locator("[name=confirmed]").wait_for()
 
 
 def _open_record(page: Page) -> None:
@@ -349,6 +370,7 @@ OTHER_STATES = (
     ),
     PageState("ledger first block", "/console/ledger/blocks/1", "dpo"),
     PageState("ledger receipts", "/console/ledger?kind=exchange.receipts", then=_open_record),
+    PageState("ledger exchange", "/console/ledger?kind=exchange.receipts", then=_open_exchange),
     PageState("ledger proposal", "/console/ledger?kind=consortium.propose", then=_open_record),
     PageState("request in force", "/console/requests/{active}"),
     PageState("revocation", "/console/requests/{active}", then=_open_revocation),
@@ -366,6 +388,19 @@ OTHER_STATES = (
     PageState(
         "dataset, refused", "/console/catalogue/housing/tenancies", then=_submit_without_fields
     ),
+    PageState("emergency", "/console/catalogue/housing/tenancies/emergency"),
+    PageState(
+        "emergency, confirmation",
+        "/console/catalogue/housing/tenancies/emergency",
+        then=_declare_emergency,
+    ),
+    PageState("withdrawal", "/console/catalogue/civil-affairs/residents/withdraw"),
+    PageState(
+        "withdrawal, confirmation",
+        "/console/catalogue/civil-affairs/residents/withdraw",
+        then=fill_and_submit("reason", "the register is closed"),
+    ),
+    PageState("not shared, confirmation", "/console/publish/residents", then=_stop_sharing),
     PageState("published table", "/console/publish/residents"),
     PageState("service upload", "/console/publish-service"),
     PageState("fields found", "/console/catalogue?q=birth&internal=yes"),
@@ -397,6 +432,8 @@ OTHER_STATES = (
     PageState("no page", "/console/nowhere"),
     PageState("no grant", "/console/requests/00ff"),
     PageState("my data, signed out", "/my-data", ""),
+    PageState("download, signed out", "/my-data/list.json?session=ended", ""),
+    PageState("expired decision", "/my-data/consents/confirm?decision=decline", ""),
     PageState("my data, no page", "/my-data/nowhere", ""),
     PageState("about my data", "/my-data", "", then=_open_about),
     PageState("one use", "/my-data", "", then=_open_first_entry),

@@ -159,7 +159,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None
     sentence = "City Services Office sent data about you to Cloud Valley Hotel."
     while (
         not page.get_by_text(sentence).count()
-        or page.locator("#incomplete:visible, #recent").count()
+        or page.locator("#check .warning:visible, #not-in-file").count()
     ):
         town.check_housing_eligibility("SYN-000021")  # an index is due only after a later block
         page.wait_for_timeout(5_000)  # a person may sign in only 30 times an hour
@@ -167,17 +167,15 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None
         page.goto(f"{town[PORTAL].url}/my-data/sign-in")
         page.locator("#anchor:not([hidden])").wait_for(state="attached")
 
-    expect(page.locator("[data-state=valid]")).to_be_visible()
-    expect(page.locator("#complete")).to_contain_text("Covered registers: all lookups up to ")
-    rows = page.locator(".accesses tbody tr", has_text="Rent allowance")
-    assert rows.count() == len(set(rows.locator("time").all_inner_texts())), "one row a minute"
-    expect(rows.locator("a")).to_have_count(3)
-    expect(page.locator(".caveat")).to_have_count(0)
+    expect(page.locator("#limited")).to_be_visible()
+    line = page.locator(".accesses > li", has_text="Rent allowance")
+    expect(line).to_have_count(1)
+    expect(line.locator("a")).to_have_count(3)
     check_accessibility(page)
 
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
-    row = page.locator(".accesses tbody tr", has_text=sentence)
+    row = page.locator(".accesses > li", has_text=sentence)
     row.locator("a").first.dispatch_event("click")  # the write is the portal's latest access
     expect(page.locator(".facts")).to_contain_text(re.compile(r"Sent to\s*Cloud Valley Hotel"))
     expect(page.locator(".facts")).not_to_contain_text(re.compile("Source|data received"))
@@ -185,7 +183,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None
 
     page.goto(f"{town['housing'].url}/verify")
     select_proof(page, download.value.path())
-    expect(page.locator("#result")).to_contain_text("Hotel states that City Services Office sent")
+    expect(page.locator("#result")).to_contain_text("City Services Office sent data to Cloud")
 
 
 def test_access_report_does_not_call_the_sender_of_a_write_its_recipient(

@@ -171,11 +171,8 @@ def test_downloaded_access_log_verifies_at_another_department(
     other = site.open(base_url=site.cluster["transport"].url)
     other.goto(f"{site.cluster['transport'].url}/verify")
     select_proof(other, download.value.path())
-    expect(other.locator("#result")).to_contain_text(
-        "including views of this log. This log is complete up to "
-    )
-
-    expect(other.locator("#result li", has_text="looked up").first).to_contain_text("Housing")
+    expect(other.locator("#result h2")).to_contain_text("genuine and complete up to ")
+    expect(other.locator(".accesses > li").first).to_contain_text(re.compile("Housing.*full name"))
 
     shown = json.loads(download.value.path().read_text())
     statement = shown["statement"]
@@ -210,7 +207,7 @@ def test_pages_show_progress_and_accept_input_while_they_verify(site: MyDataSite
     select_proof(page, download.value.path())
     progress = page.get_by_role("progressbar", name="verifying the file").element_handle()
     page.evaluate("resume()")
-    expect(page.locator("#result .valid")).to_be_visible()
+    expect(page.locator("#result .accesses")).to_be_visible()
     assert progress.get_attribute("value") == "1"
 
 
@@ -308,7 +305,7 @@ def test_whole_history_is_prepared_and_verifies(site: MyDataSite) -> None:
         page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
     select_proof(page, download.value.path())
-    expect(page.locator("#result")).to_contain_text("Periods on the ledger: ")
+    expect(page.locator("#result")).to_contain_text("Periods in this file")
 
 
 def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
@@ -333,8 +330,8 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     page.goto("/verify")
     select_proof(page, download.value.path())
     expect(page.locator("#result")).to_contain_text("cannot attribute to a person: 3.")
-    expect(page.locator("#result h2")).to_contain_text("This proof is incomplete.")
-    assert "is complete" not in page.locator("#result").inner_text()
+    expect(page.locator("#result h2")).to_contain_text("This log is incomplete")
+    assert "and complete" not in page.locator("#result").inner_text()
 
 
 def test_sign_out_is_reachable_on_phone_with_long_name(site: MyDataSite) -> None:
@@ -385,6 +382,37 @@ def test_next_user_of_browser_sees_nothing_of_previous_user(site: MyDataSite) ->
     assert site.person.signed_out
     second.go_back()
     expect(second.locator(LINKS)).to_have_count(0)
+
+
+def test_sign_in_continues_a_download_and_an_open_page(site: MyDataSite) -> None:
+    page = site.open()
+
+    def sign_in_again() -> None:
+        page.get_by_role("link", name="Sign in").click()
+        page.get_by_role("button", name=f"I am {site.person.name}").click()
+        page.get_by_role("button", name="Sign out").wait_for()
+
+    page.goto("/my-data#about")
+    sign_in_again()
+    assert page.url.endswith("/my-data#about")
+    page.context.clear_cookies()
+    page.get_by_role("link", name="Download with proofs").click()
+    with page.expect_download() as download:
+        sign_in_again()
+    assert json.loads(download.value.path().read_bytes())["statement"]["kind"] == "access-log"
+    assert find_accessibility_violations(page) == []
+
+    page.goto("/my-data")
+    open_newest_access(page)
+    for user, heading in ((PERSON, "Access details"), (NEIGHBOUR, "Who accessed your data")):
+        expect(page.locator("h1")).to_contain_text("Access details")
+        page.wait_for_load_state()
+        page.context.clear_cookies()
+        page.evaluate("dispatchEvent(new Event('focus'))")  # Playwright keeps all tabs focused
+        switch_user(site.person, user.name, user.id_number)
+        sign_in_again()
+        expect(page.locator("h1")).to_contain_text(heading)
+    assert PERSON.id_number not in page.content()
 
 
 def test_personal_pages_are_not_cacheable(site: MyDataSite) -> None:

@@ -44,6 +44,7 @@ UNREACHABLE = {
     "/ui": "an alias that no page links to",
     "/redoc": "an alias that no page links to",
     "/verify/genesis.json": "fetched by a script",
+    "/verify/labels.json": "fetched by a script",
     "/verify/voters.json": "fetched by a script",
     "/my-data/session": "fetched by a script",
     "/my-data/history": "needs a usage index too",

@@ -26,5 +26,8 @@ export function formatTime(time) {
 /** Formats a time for residents, without seconds. The page must name the zone once. */
 export const formatMinute = (time) => formatLocal(time, "short")[0];
 
+/** Formats the day of a time. */
+export const formatDay = (time) => formatLocal(time)[0];
+
 /** Formats the last second of a period, given its exclusive end. */
 export const formatEnd = (end) => formatTime(end - 1);

@@ -1,7 +1,6 @@
 """The "My data" pages: a data subject's access log, verified in the browser."""
 
 import re
-import zlib
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from typing import NamedTuple
@@ -11,7 +10,7 @@ from contracts.catalogue import Description
 from contracts.grants import Emergency, get_grant
 from node.errors import LocalizedText
 from node.web.console.field_labels import get_short_label, list_meanings, load_description
-from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
+from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.web.console.seals import claim_access
 from node.web.console.subject_sessions import (
     HOME,
@@ -208,19 +207,6 @@ def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[
     return rows
 
 
-async def _download(ctx: PageContext) -> PageResponse:
-    """Serve one period of the access log as a proof file."""
-    session = await get_tagged_session(ctx)
-    if session is None:
-        raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
-    stored = await load_period(ctx, session, ctx.query.get("period", ""))
-    if not stored.compressed_proof:
-        raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
-    day = ctx.translator.format_iso_date(ctx.department.node.clock.now_ms())
-    proof = await run_in_thread(ctx, zlib.decompress, stored.compressed_proof)
-    return file_response(proof, "application/json", f"my-data-{day}-period-{stored.number}.json")
-
-
 # Access details
 
 
@@ -228,14 +214,16 @@ async def _get_access(ctx: PageContext, session: SubjectSession, number: str) ->
     """Return an entry of the person's access log. Raises Problem.
 
     Args:
-        number: Its period, index and Unix time, joined by hyphens. The time prevents a mix-up if
-            the period has gained entries since the link was shown.
+        number: Its period, index and Unix time, joined by hyphens. The time and the URL's `grant`
+            find the entry if the period has gained others since the link was shown.
     """
     if match := re.fullmatch("([0-9]{1,15})-([0-9]{1,6})-([0-9]{1,15})", number):
         stored = await load_period(ctx, session, match[1])
         entries, index = _list_entries(await run_in_thread(ctx, stored.to_view)), int(match[2])
-        if index < len(entries) and entries[index].time_ms == int(match[3]):
-            return entries[index]
+        for entry in (*entries[index : index + 1], *entries):
+            is_same_grant = entry.grant_id.startswith(ctx.query.get("grant", ""))
+            if is_same_grant and entry.time_ms == int(match[3]):
+                return entry
     raise Problem("not-found", LocalizedText("the access log has no such entry"))
 
 
@@ -260,6 +248,5 @@ async def _show_access(ctx: PageContext) -> PageResponse:
 
 PAGES = (
     WebPage(HOME, _show_access_log, roles=PUBLIC),
-    WebPage(f"{HOME}/list.json", _download, roles=PUBLIC),
     WebPage(f"{HOME}/access-log/{{number}}", _show_access, roles=PUBLIC),
 )

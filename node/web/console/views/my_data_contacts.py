@@ -47,7 +47,7 @@ async def _show_registers(ctx: PageContext) -> PageResponse:
     """List the personal datasets, whether or not anybody has read them."""
     session = await await_session(ctx)
     if session is None:
-        return await render_sign_in(ctx, resume=True)
+        return await render_sign_in(ctx)
     datasets = await run_in_thread(ctx, _list_datasets, ctx)
     return ctx.render(
         "my_data_registers.html",
@@ -73,7 +73,7 @@ async def _show_contact(ctx: PageContext) -> PageResponse:
     """Show a dataset's publisher and addresses. An application links here with `return_to`."""
     return_to, session = parse_return_url(ctx), await await_session(ctx)
     if session is None:
-        return await render_sign_in(ctx, resume=True)
+        return await render_sign_in(ctx)
     publisher, name = ctx.path_params["publisher"], ctx.path_params["name"]
     description = await run_in_thread(ctx, _describe_dataset, ctx, publisher, name)
     return ctx.render(

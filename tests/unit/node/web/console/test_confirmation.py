@@ -14,6 +14,8 @@ from node.web.console.views import PAGES
 
 CONFIRMED = {
     "/console/catalogue/{publisher}/{name}",
+    "/console/catalogue/{publisher}/{name}/emergency",
+    "/console/catalogue/{publisher}/{name}/withdraw",
     "/console/consortium/vote",
     "/console/data-protection/consents",
     "/console/grants/approve-renewals",
