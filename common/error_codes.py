@@ -6,6 +6,9 @@ from contracts.refusals import REFUSALS
 CONSENT_REQUIRED = "consent-required"
 """The denial that asks a person for consent. It is a normal step, and triggers no alert."""
 
+SERVICE_ERROR, SERVICE_REJECTED = RESPONSE_CODES = ("service-error", "service-rejected")
+"""Denials with these codes are no further requests. Each describes the response to one receipt."""
+
 EXCHANGE_ERRORS: dict[str, ErrorCode] = {
     "malformed-request": Failure(
         "The provider could not parse the signed request, or its exchange id is invalid.",
@@ -114,6 +117,16 @@ EXCHANGE_ERRORS: dict[str, ErrorCode] = {
         "Contact the provider's operator. The node's log gives the column, row and remedy, and "
         "`concordat-node doctor` detects such errors in advance.",
         ejects="dataset",
+    ),
+    SERVICE_ERROR: Failure(
+        "The provider's service answered with a server error, which was passed on unchanged.",
+        "Contact the provider's operator, with the time of the request. The service's own log "
+        "gives the cause.",
+        ejects="dataset",
+    ),
+    SERVICE_REJECTED: InvalidRequest(
+        "The provider's service answered a write with a SOAP fault that blames the request.",
+        "Correct the error that the fault describes.",
     ),
     "tag-key-unavailable": Failure(
         "The provider's node does not have the grant's subject tag key. Another node of that "

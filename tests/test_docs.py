@@ -14,7 +14,7 @@ from support import runbook_commands
 from support.paths import PROJECT
 
 from common import cedar
-from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS
+from common.error_codes import EXCHANGE_ERRORS, EXTERNAL_EXCHANGE_REFUSALS, RESPONSE_CODES
 from common.statistics.request_counter import INTERRUPTIONS
 from contracts.consortium import SETTINGS
 from contracts.membership import ACTIONS
@@ -102,7 +102,7 @@ def exchange_codes() -> set[str]:
     raised = codes_in("node", *names, "SignInRefused", "CallRefused")
     storage = {describe_unavailable(error(""))[0] for error in (Unavailable, SigningUnavailable)}
     fixed = {TagKeyUnavailable().code, IssuerKeysUnavailable("").code}
-    return raised | storage | fixed | set(INTERRUPTIONS)
+    return raised | storage | fixed | {*INTERRUPTIONS, *RESPONSE_CODES}
 
 
 def peer_codes() -> set[str]:

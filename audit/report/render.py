@@ -205,8 +205,8 @@ class CouncilReport:
         else:
             text = N_(
                 "Of the %(exchanges)s exchanges, %(served)s count as requests served. The others "
-                "are voided exchanges, incomplete writes, or exchanges whose details this copy "
-                "lacks."
+                "are voided exchanges, calls that got a server error, incomplete writes, or "
+                "exchanges whose details this copy lacks."
             )
         return _(text, exchanges=format(exchanges, ","), served=format(served, ","))
 

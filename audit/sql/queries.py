@@ -3,11 +3,13 @@
 # ruff: noqa: S608 (only constants are interpolated into SQL)
 
 from dataclasses import dataclass
+from itertools import product
+from typing import get_args
 
 from audit.attribution import DISPUTE_REMEDY
 from audit.sql.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
-from common.error_codes import ERROR_CODES, is_failure
-from common.statistics.request_counter import INTERRUPTIONS
+from common.error_codes import ERROR_CODES, RESPONSE_CODES, is_failure
+from common.statistics.request_counter import INTERRUPTIONS, ReceiptFacts, VoidClass, WriteClass
 from common.statistics.usage_stats import NUMBER_MAX
 from contracts.limits import ROWS_MIN
 
@@ -53,6 +55,58 @@ _WHY = """v.purpose_title AS purpose, v.description, v.legal_basis_title AS lega
 """The purpose and the law of the grant or grant version `v`, in words."""
 
 _DENIED_CODES = tuple(sorted(code for code in ERROR_CODES if not is_failure(code)))
+
+_CODE_OUTCOME = f"if(code IN {_DENIED_CODES}, 'denied', 'failed')"
+
+
+def _tabulate_outcomes() -> str:
+    """Return `ReceiptFacts.outcome` as a table with a row for all facts. None becomes ''."""
+    voids, writes = (None, *get_args(VoidClass)), (None, *get_args(WriteClass))
+    rows = []
+    for facts in product(voids, (False, True), (None, *RESPONSE_CODES), writes):
+        values = (*facts, ReceiptFacts(*facts).outcome)
+        rows.append(str(tuple("" if value is None else value for value in values)))
+    return f"(VALUES {', '.join(rows)}) rules(void, is_acknowledged, response_code, write, outcome)"
+
+
+_PROVIDER_DENIALS = f"""(
+    SELECT o.*, leaf_index FROM (FROM outcomes WHERE kind = 'denial' AND {NEAR_PERIOD}) o
+    JOIN (FROM records WHERE {NEAR_PERIOD}) r USING (record_id)
+    JOIN (SELECT grant_id, provider FROM grants) USING (grant_id) WHERE r.department = provider)"""
+"""The denials in and near the period that the provider of their grant recorded."""
+
+_REQUESTS = f"""(
+    WITH settled AS (
+      SELECT grant_id, exchange_id, bool_or(kind = 'acknowledgement') AS is_acknowledged,
+             arg_min(CASE WHEN kind = 'acknowledgement' THEN ''
+                          WHEN code NOT IN {INTERRUPTIONS} AND delivered_bytes = 0 THEN 'has-denial'
+                          ELSE {_CODE_OUTCOME} END, leaf_index) AS void
+      FROM {PERIOD_OUTCOMES} GROUP BY ALL),
+    receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
+    responses AS (
+      SELECT grant_id, exchange_id, arg_min(code, leaf_index) AS response_code
+      FROM {_PROVIDER_DENIALS} WHERE code IN {RESPONSE_CODES} GROUP BY ALL),
+    written AS (
+      SELECT grant_id, exchange_id,
+             max(if(outcome = 'rejected' AND status IS NULL, 'never-sent', outcome)) AS write
+      FROM writes SEMI JOIN receipted USING (grant_id, exchange_id) GROUP BY ALL),
+    facts AS (
+      SELECT grant_id, time_ms, application, coalesce(is_acknowledged, false) AS is_acknowledged,
+             coalesce(void, '') AS void, coalesce(response_code, '') AS response_code,
+             coalesce(write, '') AS write
+      FROM receipted LEFT JOIN settled USING (grant_id, exchange_id)
+      LEFT JOIN responses USING (grant_id, exchange_id)
+      LEFT JOIN written USING (grant_id, exchange_id))
+    SELECT grant_id, time_ms, coalesce(application, '') AS named, outcome, 1 AS number
+    FROM facts JOIN {_tabulate_outcomes()} USING (void, is_acknowledged, response_code, write)
+    WHERE outcome <> ''
+    UNION ALL
+    SELECT grant_id, time_ms, NULL, {_CODE_OUTCOME}, least(count, {NUMBER_MAX})
+    FROM {_PROVIDER_DENIALS} WHERE {IN_PERIOD} AND code NOT IN {RESPONSE_CODES})"""
+"""The period's requests with their outcomes, as `common.statistics.request_counter` counts them.
+
+`named` is the application, which is null for a denial.
+"""
 
 _EVIDENCE = """CASE WHEN opened IS NULL THEN 'no openings' WHEN verified THEN 'receipts'
                     ELSE 'provider''s statement' END AS evidence"""
@@ -213,7 +267,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
              SELECT grant_id, record_id, 'receipt' AS what, exchanges AS number FROM receipt_lines
              WHERE time_ms >= $from_ms
              UNION ALL SELECT grant_id, record_id, kind, count FROM outcomes
-             WHERE time_ms >= $from_ms
+             WHERE time_ms >= $from_ms AND coalesce(code, '') NOT IN {RESPONSE_CODES}
              UNION ALL SELECT grant_id, record_id, 'write', 1 FROM writes
              WHERE outcome NOT NULL AND time_ms >= $from_ms),
            later AS (
@@ -333,7 +387,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         f"""SELECT time_ms, 'exchange' AS request_type, o.consumer, dataset, code AS reason,
                    -- Forged counts could overflow a 64-bit integer.
                    least(sum(count), 9223372036854775807)::BIGINT AS attempts,
-                   if(code IN {_DENIED_CODES}, 'denied', 'failed') AS outcome,
+                   {_CODE_OUTCOME} AS outcome,
                    grant_id, {_WHY}
             FROM outcomes o LEFT JOIN grants v USING (grant_id)
             WHERE kind = 'denial' AND {IN_PERIOD} AND my_data IS NOT true GROUP BY ALL
@@ -375,44 +429,14 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "totals": NamedQuery(
         "The totals behind the key figures, for each application, without visits to My data. The "
         "last row is the sum.",
-        f"""WITH settled AS (
-              SELECT grant_id, exchange_id, arg_min(o.kind, leaf_index) AS settled_by,
-                     arg_min(code, leaf_index) AS reason,
-                     arg_min(delivered_bytes, leaf_index) AS delivered_bytes
-              FROM {PERIOD_OUTCOMES} o GROUP BY ALL),
-            receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
-            written AS (
-              SELECT grant_id, exchange_id, coalesce(max(outcome), 'completed') AS outcome
-              FROM writes SEMI JOIN receipted USING (grant_id, exchange_id) GROUP BY ALL),
-            requests AS (
-              SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
-                     NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
-                     voided AND (reason IN {INTERRUPTIONS} OR delivered_bytes > 0) AS interrupted
-              FROM receipted
-              LEFT JOIN settled USING (grant_id, exchange_id)
-              LEFT JOIN written USING (grant_id, exchange_id)),
-            events AS (
-              SELECT grant_id, time_ms, coalesce(application, '') AS named, served::INT AS served,
-                     if(voided, interrupted AND reason IN {_DENIED_CODES},
-                        outcome = 'rejected')::INT AS denied,
-                     if(voided, interrupted AND reason NOT IN {_DENIED_CODES},
-                        outcome = 'unknown')::INT AS failed
-              FROM requests
-              UNION ALL BY NAME
-              SELECT grant_id, o.time_ms,
-                     if(code IN {_DENIED_CODES}, least(count, {NUMBER_MAX}), 0) AS denied,
-                     least(count, {NUMBER_MAX}) - denied AS failed
-              FROM (FROM outcomes WHERE {IN_PERIOD}) o
-              JOIN (FROM records WHERE {IN_PERIOD}) r USING (record_id)
-              JOIN (SELECT grant_id, provider FROM grants) USING (grant_id)
-              WHERE o.kind = 'denial' AND r.department = provider),
-            attributed AS (
-              SELECT e.*, consumer,
+        f"""WITH attributed AS (
+              SELECT consumer, outcome, number,
                      coalesce(named, if(',' IN applications, '', applications), '') AS application
-              FROM events e JOIN grants USING (grant_id)
-              WHERE time_ms >= $from_ms AND time_ms < $to_ms AND NOT my_data)
-            SELECT consumer, application, coalesce(sum(served), 0) AS served,
-                   coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed
+              FROM {_REQUESTS} JOIN grants USING (grant_id) WHERE NOT my_data)
+            SELECT consumer, application,
+                   coalesce(sum(number) FILTER (outcome = 'served'), 0) AS served,
+                   coalesce(sum(number) FILTER (outcome = 'denied'), 0) AS denied,
+                   coalesce(sum(number) FILTER (outcome = 'failed'), 0) AS failed
             FROM attributed GROUP BY GROUPING SETS ((consumer, application), ())
             ORDER BY grouping(consumer), served DESC, consumer, application""",
         has_period=True,

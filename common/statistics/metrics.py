@@ -20,10 +20,12 @@ class Totals:
     Visits to My data are not requests (`contracts.grants.serves_my_data`).
 
     Attributes:
-        served: Requests with a receipt that was not voided, except writes that did not complete.
+        served: Requests whose response was released, except a service's server errors and writes
+            that did not complete.
         denied: Requests that were correctly refused or need consent (`common.error_codes`),
             and writes that the service rejected.
-        failed: Requests that the provider reported it could not serve or deliver.
+        failed: Requests that the provider reported it could not serve or deliver, and calls that
+            its service answered with a server error.
     """
 
     served: int = 0
@@ -79,16 +81,23 @@ METRICS = {
             "served",
             N_("Requests served"),
             N_("Answered requests and calls, and completed writes, as their providers state them."),
-            N_("Voided receipts and residents’ visits to My data do not count."),
+            N_(
+                "An empty result or “not found” is an answer, and so is every exchange that a "
+                "provider’s own gateway reports. Server errors, undelivered responses and "
+                "residents’ visits to My data do not count."
+            ),
             lambda totals: totals.served,
         ),
         Metric(
             "failed",
             N_("Failures reported by providers"),
-            N_("Requests that a provider received, but could not serve or deliver."),
             N_(
-                "A node that is down or unreachable reports nothing, so more requests may have "
-                "failed. Correct denials do not count."
+                "Requests that a provider could not serve or deliver, and calls that its service "
+                "answered with a server error."
+            ),
+            N_(
+                "A node that is down, unreachable or overloaded reports nothing, and neither does "
+                "a consumer, so more requests may have failed. Correct denials do not count."
             ),
             lambda totals: totals.failed,
         ),

@@ -1,15 +1,8 @@
 """Follows each request through certified blocks, and counts it by its outcome. Performs no I/O.
 
-A receipt alone does not mean that a request was served. It counts as served until a void or a
-write's outcome says otherwise, and that correction applies to the minute of the receipt:
-
-| on the ledger                                             | counted as                      |
-|-----------------------------------------------------------|---------------------------------|
-| a receipt                                                 | served                          |
-| a denial                                                  | denied or failed, by its code   |
-| a voided receipt with a denial, as for a missing consent  | only the denial                 |
-| a receipt that is voided because delivery was interrupted | denied or failed, by its reason |
-| a write whose error response was delivered                | denied if rejected, else failed |
+A receipt alone does not mean that a request was served. It counts as served until a later record
+says otherwise, and that correction applies to the minute and the application of the receipt.
+`ReceiptFacts.outcome` has the rules, which the auditor's queries and the list of exchanges share.
 """
 
 from collections import defaultdict
@@ -17,7 +10,7 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from common.error_codes import is_failure, is_provider_fault
+from common.error_codes import RESPONSE_CODES, is_failure, is_provider_fault
 from common.statistics.metrics import Totals
 from common.statistics.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
@@ -40,20 +33,62 @@ UNKNOWN_APPLICATION = "*"
 
 
 Unserved = Literal["denied", "failed"]
+RequestOutcome = Literal["served", "denied", "failed"]
+VoidClass = Literal["denied", "failed", "has-denial"]
+WriteClass = Literal["completed", "rejected", "unknown", "never-sent"]
 
 
-def classify_unserved(cause: Denial | Void | WriteOutcome) -> Unserved | None:
-    """Return how a request that was not served counts, or None if another record counts it."""
-    match cause:
-        case Denial():
-            is_denied = not is_failure(cause.code)
-        case Void() if cause.reason in INTERRUPTIONS or cause.delivered_bytes:
-            is_denied = not is_failure(cause.reason)
-        case WriteOutcome() if cause.response is not None:
-            is_denied = cause.outcome == "rejected"
-        case _:
+def classify_unserved(cause: Denial | Void) -> Unserved | None:
+    """Return how a request that was not served counts, or None if a void has a denial beside it."""
+    if isinstance(cause, Denial):
+        return _classify_code(cause.code)
+    is_interruption = cause.reason in INTERRUPTIONS or cause.delivered_bytes > 0
+    return _classify_code(cause.reason) if is_interruption else None
+
+
+def _classify_code(code: str) -> Unserved:
+    return "failed" if is_failure(code) else "denied"
+
+
+@dataclass(slots=True)
+class ReceiptFacts:
+    """What the records after a receipt say about its request.
+
+    Attributes:
+        void: Set only by a void that precedes any acknowledgement.
+        response_code: One of `RESPONSE_CODES`, from the provider's denial of the same exchange.
+    """
+
+    void: VoidClass | None = None
+    is_acknowledged: bool = False
+    response_code: str | None = None
+    write: WriteClass | None = None
+
+    def add(self, follow_up: Acknowledgement | Void | Denial | WriteOutcome) -> None:
+        """Take account of the next item about the exchange, in ledger order."""
+        match follow_up:
+            case Acknowledgement():
+                self.is_acknowledged = True
+            case Void() if self.void is None and not self.is_acknowledged:
+                self.void = classify_unserved(follow_up) or "has-denial"
+            case Denial() if self.response_code is None and follow_up.code in RESPONSE_CODES:
+                self.response_code = follow_up.code
+            case WriteOutcome() if self.write is None:
+                self.write = "never-sent" if follow_up.was_never_sent else follow_up.outcome
+
+    @property
+    def outcome(self) -> RequestOutcome | None:
+        """How the request counts, or None if a denial counts it."""
+        if self.void == "has-denial":
             return None
-    return "denied" if is_denied else "failed"
+        # A provider that restarts also voids what it had sent, if the acknowledgement is late.
+        if self.void is not None and not self.is_acknowledged:
+            return self.void
+        if self.response_code is not None:
+            return _classify_code(self.response_code)
+        if self.write in ("unknown", "never-sent"):
+            return "failed"
+        return "denied" if self.write == "rejected" else "served"
 
 
 class RequestKey(NamedTuple):
@@ -72,7 +107,8 @@ class HealthEvent(NamedTuple):
         fault: The code of a fault (`is_provider_fault`), or None for receipts.
         receipts: The number of new receipts, or -1 if one was voided. A request for consent has a
             receipt too, but does not show that the source works.
-        is_acknowledged: Whether the consumer has confirmed that the receipt's data arrived.
+        is_acknowledged: Whether the consumer has confirmed that the receipt's data arrived. Only
+            then is there an event for a call's receipt, since the response may be an error.
     """
 
     dataset: str
@@ -99,9 +135,11 @@ class RequestCounts:
 class _Request:
     key: RequestKey
     receipt_ms: int
-    is_served: bool = True
-    is_settled: bool = False
+    is_call: bool
+    facts: ReceiptFacts = field(default_factory=ReceiptFacts)
 
+
+_CALL_MODES = ("read", "write")
 
 ReceiptCache = MutableMapping[tuple[bytes, bytes], _Request]
 """Recent receipts by grant id and exchange id."""
@@ -135,7 +173,10 @@ class RequestCounter:
             for line, items in iter_lines(record):
                 self._count_line(time_ms, record, line, items)
         elif kind == "write.outcome":
-            self._count_write(read_body(record))
+            body = read_body(record)
+            self._recount(
+                self._requests.get((body.request.grant_id, body.request.exchange_id)), body
+            )
 
     def _count_line(
         self, time_ms: int, record: Record, line: Any, items: Sequence[Item | None]
@@ -144,16 +185,14 @@ class RequestCounter:
         if names is None:
             return
         if isinstance(line, ReceiptLine):
-            self.counts.health.append(HealthEvent(names.dataset, time_ms, receipts=line.count))
+            if line.mode not in _CALL_MODES:
+                self.counts.health.append(HealthEvent(names.dataset, time_ms, receipts=line.count))
             for request in self._cache_receipts(time_ms, line, items):
-                self.counts.totals[request.key].served += 1
+                self._add(request.key, "served", 1)
         for item in items:
             match kind, item:
                 case "exchange.denials", Denial() if record.header.department == names.provider:
-                    key = RequestKey(time_ms // MINUTE_MS, line.grant_id, UNKNOWN_APPLICATION)
-                    self._count_unserved(key, item, min(item.count, NUMBER_MAX))
-                    if is_provider_fault(item.code):
-                        self.counts.health.append(HealthEvent(names.dataset, time_ms, item.code))
+                    self._count_denial(time_ms, line.grant_id, names.dataset, item)
                 case "exchange.voids", Void():
                     self._settle(time_ms, line.grant_id, names.dataset, item)
                 case "exchange.acknowledgements", Acknowledgement():
@@ -169,26 +208,37 @@ class RequestCounter:
             if (line.grant_id, receipt.exchange_id) in self._requests:
                 continue
             key = RequestKey(time_ms // MINUTE_MS, line.grant_id, receipt.application or "")
-            request = _Request(key, time_ms)
+            request = _Request(key, time_ms, line.mode in _CALL_MODES)
             self._requests[line.grant_id, receipt.exchange_id] = request
             yield request
+
+    def _count_denial(self, time_ms: int, grant_id: bytes, dataset: str, denial: Denial) -> None:
+        if denial.code in RESPONSE_CODES:
+            self._recount(self._requests.get((grant_id, denial.exchange_id)), denial)
+        else:
+            key = RequestKey(time_ms // MINUTE_MS, grant_id, UNKNOWN_APPLICATION)
+            self._add(key, classify_unserved(denial), min(denial.count, NUMBER_MAX))
+        if is_provider_fault(denial.code):
+            self.counts.health.append(HealthEvent(dataset, time_ms, denial.code))
 
     def _settle(
         self, time_ms: int, grant_id: bytes, dataset: str, item: Acknowledgement | Void
     ) -> None:
-        """Count a receipt's first acknowledgement or void."""
-        # An acknowledgement changes no count, so it is not worth reading a whole record for.
+        """Count an acknowledgement or a void. A receipt's first is also evidence of health."""
+        # An acknowledgement rarely changes a count, so it is not worth reading a whole record for.
         if isinstance(item, Void) and (grant_id, item.exchange_id) not in self._requests:
             self._reload_receipts(item.receipt_record, time_ms)
         request = self._requests.get((grant_id, item.exchange_id))
-        if request is None or request.is_settled:
+        if request is None:
             return
-        request.is_settled = True
+        was_settled = request.facts.void is not None or request.facts.is_acknowledged
+        self._recount(request, item)
+        if was_settled:
+            return
         if isinstance(item, Void):
-            self._uncount(request)
-            self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
-            self._count_unserved(request.key, item, 1)
-        else:
+            if not request.is_call:
+                self.counts.health.append(HealthEvent(dataset, request.receipt_ms, receipts=-1))
+        elif request.facts.outcome != "failed":
             event = HealthEvent(dataset, request.receipt_ms, receipts=1, is_acknowledged=True)
             if self.counts.health[-1:] != [event]:
                 self.counts.health.append(event)
@@ -201,24 +251,22 @@ class RequestCounter:
             for line, items in iter_lines(found[1]):
                 list(self._cache_receipts(found[0], line, items))
 
-    def _count_write(self, body: WriteOutcome) -> None:
-        # The receipt of a write is certified just before its request.
-        request = self._requests.get((body.request.grant_id, body.request.exchange_id))
-        if request is not None and body.outcome != "completed":
-            self._uncount(request)
-            if classify_unserved(body) is not None:  # otherwise a denial or a void counts it
-                request.is_settled = True
-                self._count_unserved(request.key, body, 1)
-
-    def _uncount(self, request: _Request) -> None:
-        if request.is_served:
-            request.is_served = False
-            self.counts.totals[request.key].served -= 1
-
-    def _count_unserved(
-        self, key: RequestKey, cause: Denial | Void | WriteOutcome, number: int
+    def _recount(
+        self, request: _Request | None, follow_up: Acknowledgement | Void | Denial | WriteOutcome
     ) -> None:
-        match classify_unserved(cause):
+        """Move a known request to the outcome that it has after a follow-up."""
+        if request is None:
+            return
+        before = request.facts.outcome
+        request.facts.add(follow_up)
+        if (after := request.facts.outcome) != before:
+            self._add(request.key, before, -1)
+            self._add(request.key, after, 1)
+
+    def _add(self, key: RequestKey, outcome: RequestOutcome | None, number: int) -> None:
+        match outcome:
+            case "served":
+                self.counts.totals[key].served += number
             case "denied":
                 self.counts.totals[key].denied += number
             case "failed":

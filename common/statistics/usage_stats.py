@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 
-from common.error_codes import CONSENT_REQUIRED, is_failure
+from common.error_codes import CONSENT_REQUIRED, RESPONSE_CODES, is_failure
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
     Acknowledgement,
@@ -324,7 +324,7 @@ class UsageCounter:
         for code, number in denials:
             number = min(number, NUMBER_MAX)
             usage = self._get_bucket(block.time_ms, names)
-            if not is_failure(code) and code != CONSENT_REQUIRED:
+            if not is_failure(code) and code not in (CONSENT_REQUIRED, *RESPONSE_CODES):
                 usage.violations += number
             key = (block.time_ms // MINUTE_MS, names, code)
             self._pending.codes[key] = self._pending.codes.get(key, 0) + number

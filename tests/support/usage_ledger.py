@@ -5,6 +5,7 @@ from pathlib import Path
 
 from contracts import exchanges
 from contracts.calendars import DAY_MS
+from contracts.catalogue import ReceiptMode
 from contracts.grants import GrantApprove, GrantRequest
 from contracts.limits import Limits
 from ledger.attachments import items_root
@@ -94,6 +95,7 @@ class UsageLedger:
         people: int = 50,
         right: tuple[int, str, str] = GRANT_TERMS,
         epoch: int = 0,
+        mode: ReceiptMode = "lookup",
     ) -> None:
         """Commit receipts for `number` exchanges (random if 0), each with `rows` and `people`."""
         made = [
@@ -104,7 +106,7 @@ class UsageLedger:
         ]
         items = tuple(map(encode, made))
         counts = (len(items), rows * len(items), 10_000 * len(items))
-        line = exchanges.ReceiptLine(grant_id, *right, *counts, items_root(items), epoch)
+        line = exchanges.ReceiptLine(grant_id, *right, *counts, items_root(items), epoch, mode)
         record_id = self.put("health", "exchange.receipts", exchanges.Receipts((line,)), items)
         self.received[grant_id] += [(each.exchange_id, record_id) for each in made]
 
@@ -130,12 +132,18 @@ class UsageLedger:
         void = exchanges.Voids((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
         self.put("health", "exchange.voids", void, (item,))
 
-    def deny(self, grant_id: bytes, code: str | None = None, *, number: int | None = None) -> None:
+    def deny(
+        self,
+        grant_id: bytes,
+        code: str | None = None,
+        *,
+        number: int | None = None,
+        exchange_id: bytes = b"",
+    ) -> None:
         code = code or self.random.choice(CODES)
         number = number or self.random.randint(1, 9)
-        item = encode(
-            exchanges.Denial(self.random.randbytes(32), "housing", bytes(32), code, number)
-        )
+        exchange_id = exchange_id or self.random.randbytes(32)
+        item = encode(exchanges.Denial(exchange_id, "housing", bytes(32), code, number))
         body = exchanges.Denials((exchanges.DenialLine(grant_id, 1, items_root([item]), number),))
         self.put("health", "exchange.denials", body, (item,))
 

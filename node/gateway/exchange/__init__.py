@@ -23,7 +23,7 @@ These three subpackages do not import each other. The docstring of each lists it
 
 | purpose                          | modules                                                |
 |----------------------------------|--------------------------------------------------------|
-| the protocol between the nodes   | `messages`, `request_query`                            |
+| the protocol between the nodes   | `messages`, `request_query`, `service_errors`          |
 | shedding load when short of CPU  | `admission`                                            |
 | buffering content                | `spool`                                                |
 | secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |

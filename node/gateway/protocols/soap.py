@@ -18,7 +18,7 @@ from node.gateway.protocols.messages import (
     OperationMatch,
     invalid_call,
 )
-from node.gateway.protocols.multipart import InvalidMultipart, Part, parse_root
+from node.gateway.protocols.multipart import InvalidMultipart, Part, parse_first_part, parse_root
 from node.gateway.protocols.xml import (
     Element,
     InvalidXml,
@@ -38,6 +38,7 @@ NAMESPACES: dict[Version, str] = {
 MEDIA_TYPES: dict[Version, str] = {"1.1": "text/xml", "1.2": "application/soap+xml"}
 
 _MULTIPART = "multipart/related"
+_SENDER_FAULTS = ("Client", "Sender", "VersionMismatch", "MustUnderstand", "DataEncodingUnknown")
 _ACTION_PARAMETER = re.compile(
     r"""action[\s*\d]*=\s*(?:\\?"([^"]*?)\\?"|([^;"]*))""", re.IGNORECASE
 )
@@ -174,6 +175,26 @@ def encode_fault(version: Version, code: str, detail: str, *, is_sender: bool) -
         language = {"{http://www.w3.org/XML/1998/namespace}lang": "en"}
         add(add(fault, prefix + "Reason"), prefix + "Text", language).text = detail
     return etree.tostring(envelope, xml_declaration=True, encoding="utf-8")
+
+
+def is_sender_fault(content_type: str, body: bytes) -> bool:
+    """Return True if a response is a SOAP fault whose standard code blames the request."""
+    try:
+        if get_media_type(content_type) == _MULTIPART:
+            root = parse_first_part(content_type, body)
+            body, content_type = root.body, f"{content_type};{root.headers.get('content-type', '')}"
+        envelope = XmlDocument(body, content_type).root
+        _, payload = _split_envelope(envelope)
+        codes = [
+            code.text or ""
+            for fault in payload
+            if get_local_name(fault) == "Fault"
+            for code in (*fault.iterfind("{*}faultcode"), *fault.iterfind("{*}Code/{*}Value"))
+        ]
+    except InvalidMultipart, InvalidXml:
+        return False
+    # SOAP 1.1 refines a code after a dot, as in `soap:Client.UnknownPerson`.
+    return any(code.strip().split(":")[-1].split(".")[0] in _SENDER_FAULTS for code in codes)
 
 
 def _split_envelope(envelope: Element) -> tuple[list[Element], list[Element]]:

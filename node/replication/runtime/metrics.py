@@ -4,6 +4,7 @@ An observation takes a microsecond or two, so the event loop can record every re
 low cardinality: request kinds, status code classes, providers and the datasets with a local source.
 """
 
+import time
 from typing import Literal, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, disable_created_metrics
@@ -28,7 +29,29 @@ LATENCY_BUCKETS_S = (
 )
 """Upper bounds of the histograms' buckets, in seconds."""
 
+FAILING_S = 3_600
+"""How long a service counts as failing after its last failure, if no request is served."""
+
 disable_created_metrics()  # type: ignore[no-untyped-call] # omit the unused `_created` series
+
+
+class FailingServices:
+    """The services whose latest response was a server error. Use it only on the event loop."""
+
+    def __init__(self) -> None:
+        self._failed_s: dict[str, float] = {}  # at most one entry per source
+
+    def record(self, dataset: str, *, has_failed: bool) -> None:
+        """Record a service's response."""
+        if has_failed:
+            self._failed_s[dataset] = time.monotonic()
+        elif self._failed_s:
+            self._failed_s.pop(dataset, None)
+
+    def list_datasets(self) -> list[str]:
+        """Return the datasets of those that failed within `FAILING_S`, sorted."""
+        since_s = time.monotonic() - FAILING_S
+        return sorted(name for name, failed_s in self._failed_s.items() if failed_s > since_s)
 
 
 class Metrics:
@@ -87,10 +110,11 @@ class Metrics:
         )
         self.source_errors = Counter(
             "concordat_source_errors",
-            "Failed source reads for exchanges",
+            "Failed source reads for exchanges, including a service's server errors",
             ("dataset",),
             registry=self.registry,
         )
+        self.failing_services = FailingServices()
         self.consumer_latency = latency_histogram(
             "consumer_request",
             "Duration of the queries and calls that a provider served, over all attempts",

@@ -12,6 +12,7 @@ from typing import Literal
 
 from common.statistics.anomalies import HOUR_MS
 from common.statistics.metrics import METRICS, Figure, Totals, compute_figures
+from common.statistics.usage_stats import Usage
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from contracts.consortium import (
     get_active_departments,
@@ -22,13 +23,14 @@ from contracts.consortium import (
 from contracts.grants import Grant, find_grant_status_refusal, find_retirement_refusal, get_grant
 from contracts.state import View
 from node.errors import StatsNotReady
+from node.replication.runtime.metrics import FAILING_S
 from node.web.console.page_context import PageContext
 from node.web.statistics.reader import Dimension, FailingService, Selection, UsageStatsReader
 
 LAG_MS_MAX = 20_000
 """How far the statistics may lag the newest block before the status is unknown."""
 
-FAILING_MS = HOUR_MS
+FAILING_MS = 1_000 * FAILING_S
 """How long a service counts as failing after its last failure, if no request is served."""
 
 POINTS_MAX = 120
@@ -139,11 +141,38 @@ class BreakdownRow:
     figures: dict[str, Figure]
 
 
+@dataclass(frozen=True, slots=True)
+class GrantRequests:
+    """The requests under a grant so far. `unserved` ones were denied or failed."""
+
+    served: int
+    unserved: int
+
+
 def get_usage_stats(ctx: PageContext) -> UsageStatsReader:
     """Return the node's usage statistics."""
     stats = ctx.department.usage_stats
     assert stats is not None, "a node with a console collects usage statistics"
     return stats
+
+
+def count_grant_requests(ctx: PageContext, grants: Sequence[Grant]) -> dict[bytes, GrantRequests]:
+    """Return each grant's requests by its id.
+
+    A grant's own counters are current, but cannot tell a service's errors from its answers. So they
+    only supply what the statistics have not counted yet.
+    """
+    try:
+        usages = get_usage_stats(ctx).lifetime_usage([grant.grant_id.hex() for grant in grants])
+    except StatsNotReady:
+        usages = {}
+    counts = {}
+    for grant in grants:
+        usage = usages.get(grant.grant_id.hex(), Usage())
+        uncounted = (grant.exchanges - usage.exchanges) - (grant.voided - usage.voided)
+        unserved = max(usage.denied + usage.failed, grant.denied)
+        counts[grant.grant_id] = GrantRequests(max(0, usage.served + uncounted), unserved)
+    return counts
 
 
 def get_status(ctx: PageContext, selection: Selection) -> Status:

@@ -27,6 +27,11 @@ _FAILURE_REMEDY = LocalizedText(
     "can, the node's log says whether the reads timed out or the source reported an error."
 )
 
+_SERVICE_REMEDY = LocalizedText(
+    "Look for the cause in the log of the service, or of the proxy in front of it. This warning "
+    "ends when the service answers a call, or an hour after its last error."
+)
+
 
 class SourceLoadMonitor:
     """Derives what happened to each source in the last minute from the node's metrics."""
@@ -44,10 +49,19 @@ class SourceLoadMonitor:
         self._samples.append(self._read_counters())
 
     def iter_checks(self) -> Iterator[HealthCheck]:
-        """Yield a warning for each source with shed requests or failed reads."""
+        """Yield a warning for each source with shed requests, failed reads or server errors."""
+        failing = self._metrics.failing_services.list_datasets()
+        for dataset in failing:
+            text = LocalizedText(
+                "the service %(dataset)s is failing: it answered its latest call with a server "
+                "error",
+                dataset=dataset,
+            )
+            hosted = dataset.rpartition("/")[0]
+            yield HealthCheck("source-load", "warning", text, _SERVICE_REMEDY, department=hosted)
         for dataset, counters in sorted(self._read_counters().items()):
             increase = counters - self._samples[0].get(dataset, Counter())
-            if increase:
+            if increase and dataset not in failing:
                 yield _describe_load(dataset, increase)
 
     def _read_counters(self) -> dict[str, Counter[str]]:

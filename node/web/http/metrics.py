@@ -126,9 +126,14 @@ class _NodeCollector(Collector):
         served = sum(provider.served for provider in providers)
         denied = sum(provider.denied for provider in providers)
         yield _gauge("exchanges_in_flight", "Exchanges in progress", department.in_flight)
-        yield _counter("exchanges_served", "Exchanges whose data was released", served)
+        yield _counter(
+            "exchanges_served", "Exchanges whose data was released, without server errors", served
+        )
         yield _counter("exchanges_denied", "Exchanges denied by this provider", denied)
-        failing = department.node.alarms.get_subjects("source-incompatible")
+        failing = {
+            *department.node.alarms.get_subjects("source-incompatible"),
+            *department.node.metrics.failing_services.list_datasets(),
+        }
         yield _labelled_gauge(
             "source_up",
             "1 if the last attempt to read the dataset's source succeeded",

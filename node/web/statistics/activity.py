@@ -7,12 +7,15 @@ import json
 import sqlite3
 from dataclasses import asdict, dataclass
 
+from common.error_codes import RESPONSE_CODES
 from common.statistics.anomalies import HOUR_MS
 from node.web.statistics.buckets import BucketCalendar
 from node.web.statistics.database import ROLLUPS, SPAN_MS
 
 _SAME_BUCKET = "span = counts.span AND at = counts.at"
-_DENIALS = f"(SELECT total(number) FROM codes WHERE {_SAME_BUCKET} AND line = counts.line)"  # noqa: S608
+_DENIALS = f"""(
+    SELECT total(number) FROM codes
+    WHERE {_SAME_BUCKET} AND line = counts.line AND code NOT IN {RESPONSE_CODES})"""  # noqa: S608
 
 _CONDITIONS = {
     "denials": f"{_DENIALS} > 0",

@@ -16,7 +16,7 @@ A `line` is a row of the `lines` table: one grant with its consumer, provider an
 
 A dataset in `faults` has recovered if it has `receipts` since its last fault that were not voided.
 A failed read has a receipt too, so they count only once they are acknowledged, unless the fault was
-that the source could not be reached.
+that a table's source could not be reached.
 """
 
 import sqlite3
@@ -30,7 +30,7 @@ from common.statistics.usage_stats import (
 )
 from contracts.calendars import DAY_MS, MINUTE_MS
 
-SCHEMA_VERSION = 15
+SCHEMA_VERSION = 16
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440

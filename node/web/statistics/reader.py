@@ -45,6 +45,7 @@ from node.web.statistics.database import (
     DAYS,
     HOURS,
     MINUTES,
+    ROLLUPS,
     SPAN_MS,
     TOTAL_SUMS,
     cover_period,
@@ -210,6 +211,21 @@ class UsageStatsReader:
                 UsageBucket(bucket_calendar.to_start_ms(buckets.span, at), Usage(*counts))
                 for at, *counts in rows
             )
+
+    def lifetime_usage(self, grant_ids: Sequence[str]) -> dict[str, Usage]:
+        """Return the usage of grants over all time, by id. Unused ones are omitted."""
+        sql = f"""
+            SELECT grant_id, {COUNTER_SUMS} FROM lines CROSS JOIN counts USING (line)
+            WHERE grant_id IN (SELECT value FROM json_each(:grant_ids))
+                AND span = :span AND at IN (SELECT value FROM json_each(:buckets))
+            GROUP BY grant_id"""
+        span = ROLLUPS[-1]
+        with self._read_transaction() as db:
+            calendar = _query_bucket_calendar(db)
+            buckets = list(range(calendar.to_bucket(span, calendar.now_ms) + 1))
+            parameters = {"grant_ids": json.dumps(grant_ids), "buckets": json.dumps(buckets)}
+            rows = db.execute(sql, parameters | {"span": span})
+            return {grant_id: Usage(*counts) for grant_id, *counts in rows}
 
     def newest_grants(self, after: str, *, limit: int) -> list[str]:
         """Return ids of grants of any status, newest first, after the id `after` if it is known."""

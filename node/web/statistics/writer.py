@@ -81,6 +81,12 @@ CACHE_ENTRIES_MAX = 10_000
 RECEIPTS_MAX = 50_000
 """Number of receipts that are remembered between steps. Older ones are read again if needed."""
 
+REPLAY_LEAVES = 10_000
+"""Number of counted leaves that are read again after a start, to remember their receipts.
+
+Unlike a void, the outcome of a call does not name its receipt's record. It follows within seconds.
+"""
+
 _COUNT_PLACEHOLDERS = ", ".join("?" for _ in COUNTER_NAMES)
 _SUM_UPDATES = ", ".join(
     f"{name} = {name} + excluded.{name}" for name in COUNTER_NAMES if name != MAX_COLUMN
@@ -144,6 +150,7 @@ class UsageStatsWriter:
         self._grants: LRUCache[bytes, GrantNames] = LRUCache(CACHE_ENTRIES_MAX)
         self._fields: LRUCache[tuple[bytes, int], tuple[str, ...]] = LRUCache(CACHE_ENTRIES_MAX)
         self._receipts: ReceiptCache = LRUCache(RECEIPTS_MAX)
+        self._has_replayed = False
         self._codes: dict[str, set[str]] = {}
         for provider, code in db.execute(
             "SELECT DISTINCT provider, code FROM codes JOIN lines USING (line) WHERE span = ?",
@@ -175,8 +182,16 @@ class UsageStatsWriter:
             newest_ms = parse_block_header(read_leaf(snapshot.get, last)).time_ms
             names_of, time_of, fields_of = _create_lookups(snapshot, self._grants, self._fields)
             counter = UsageCounter(names_of, time_of, fields_of)
-            requests = RequestCounter(names_of, partial(_read_record, snapshot), self._receipts)
-            last_header, decisions = _count_blocks(snapshot, (counter, requests), first, last)
+            get_record = partial(_read_record, snapshot)
+            if not self._has_replayed:
+                replay = RequestCounter(names_of, get_record, self._receipts)
+                leaves = range(max(0, first - REPLAY_LEAVES), first)
+                _count_blocks(snapshot, [replay], leaves, leaves_max=REPLAY_LEAVES)
+                self._has_replayed = True
+            requests = RequestCounter(names_of, get_record, self._receipts)
+            last_header, decisions = _count_blocks(
+                snapshot, (counter, requests), range(first, last + 1), leaves_max=STEP_LEAVES
+            )
             counted = counter.drain()
             _add_outcomes(counted, requests.counts, names_of)
             changed = [
@@ -407,10 +422,11 @@ def _create_lookups(
 def _count_blocks(
     reader: StoreReader,
     counters: Sequence[UsageCounter | RequestCounter],
-    first_leaf: int,
-    last_leaf: int,
+    indexes: range,
+    *,
+    leaves_max: int,
 ) -> tuple[BlockHeader | None, list[int]]:
-    """Count the blocks from `first_leaf` up to the header at `last_leaf`, or to the step limit.
+    """Count the blocks in a range of leaves, up to the first that ends after `leaves_max` of them.
 
     Returns:
         The header of the last counted block, or None if the store lacks the next block, and the
@@ -419,8 +435,8 @@ def _count_blocks(
     last_header = None
     decisions: list[int] = []
     records: list[Record] = []
-    leaves = reader.scan(leaf_key(LeafIndex(first_leaf)), leaf_key(LeafIndex(last_leaf + 1)))
-    for index, (key, data) in enumerate(leaves, start=first_leaf):
+    leaves = reader.scan(leaf_key(LeafIndex(indexes.start)), leaf_key(LeafIndex(indexes.stop)))
+    for index, (key, data) in enumerate(leaves, start=indexes.start):
         if read_number(key[1:]) != index:
             break
         leaf = reread_leaf(data)
@@ -435,6 +451,6 @@ def _count_blocks(
         for record, counter in product(records, counters):
             counter.count_record(leaf, record)
         records, last_header = [], leaf
-        if index - first_leaf >= STEP_LEAVES:
+        if index - indexes.start >= leaves_max:
             break
     return last_header, decisions

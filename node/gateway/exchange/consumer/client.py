@@ -307,8 +307,7 @@ class Consumer:
             is_denied = isinstance(error, ExchangeRefused) and not is_failure(error.code)
             metrics.count_consumer_request(provider, "denied" if is_denied else "failed")
             raise
-        status = response.content.status
-        if status is not None and status >= 500:
+        if response.content.is_service_error:
             metrics.count_consumer_request(provider, "failed")
             return response
         metrics.count_consumer_request(provider, "served")
@@ -418,7 +417,7 @@ class Consumer:
         await stored
         await (copied or stored)
         content = await kind.verify_content(Release(request, header, receipt, result))
-        self.balancer.record_response(attempt.node_id, kind.grant, content.status)
+        self.balancer.record_response(attempt.node_id, kind.grant, content.effective_status)
         acknowledgement = build_acknowledgement(
             receipt, header.receipt_record, content.outcome_record
         )

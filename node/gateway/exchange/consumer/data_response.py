@@ -53,6 +53,7 @@ class VerifiedContent(NamedTuple):
         warnings: What a file leaves out, as the provider states it.
         head: The status and headers of a service's response. The body starts with chunk 1.
         outcome_record: For a write, the id of the verified `write.outcome` record.
+        is_service_error: Whether the response says that the service failed.
     """
 
     media_type: str
@@ -61,11 +62,17 @@ class VerifiedContent(NamedTuple):
     warnings: tuple[str, ...] = ()
     head: ResponseHead | None = None
     outcome_record: bytes | None = None
+    is_service_error: bool = False
 
     @property
     def status(self) -> int | None:
         """The HTTP status of a service's response, or None for other content."""
         return None if self.head is None else self.head.status
+
+    @property
+    def effective_status(self) -> int | None:
+        """Like `status`, but 400 for a SOAP fault that blames the request and was sent with 500."""
+        return 400 if self.status == 500 and not self.is_service_error else self.status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,7 +10,7 @@ from contracts.access_modes import accessed_fields, classify_query, named_fields
 from contracts.catalogue import Dataset, Query
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE, ExchangeRequest, Receipt
 from contracts.grants import Grant
-from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS
+from contracts.services import CALL_MEDIA_TYPE, SAFE_METHODS, ResponseHead
 from ledger.codec import encode_for_peer
 from ledger.tree import leaf_hash
 from node.config import LimitsSection
@@ -31,6 +31,7 @@ from node.gateway.exchange.messages import (
     CallEnvelope,
     ReleaseHeader,
 )
+from node.gateway.exchange.service_errors import is_service_error
 from node.gateway.exchange.spool import Spool, SpooledResult
 from node.gateway.protocols.messages import ParsedRequest
 from node.replication.runtime.metrics import Metrics
@@ -249,7 +250,7 @@ class Call(ExchangeKind):
         """Verify the head of the response, and its body like a file."""
         head = read_head(self._method, release.result)
         verify_file(release.receipt, release.result, rows=1, start=1)
-        return VerifiedContent(CALL_MEDIA_TYPE, head=head)
+        return await _describe_response(head, release.result)
 
 
 class Write(Call):
@@ -293,4 +294,13 @@ class Write(Call):
         verify_chunk_sizes(result.sizes[1:])
         verify_amounts(receipt, rows=1, size_bytes=0)
         await self._verifier.verify_outcome(request, self.grant, header, head, self.timeout_s)
-        return VerifiedContent(CALL_MEDIA_TYPE, head=head, outcome_record=header.outcome_record)
+        return await _describe_response(head, result, header.outcome_record)
+
+
+async def _describe_response(
+    head: ResponseHead, result: SpooledResult, outcome_record: bytes | None = None
+) -> VerifiedContent:
+    is_error = head.status >= 500 and await in_thread(is_service_error, head, result)
+    return VerifiedContent(
+        CALL_MEDIA_TYPE, head=head, outcome_record=outcome_record, is_service_error=is_error
+    )

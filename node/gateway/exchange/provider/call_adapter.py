@@ -13,6 +13,7 @@ from ledger.codec import encode
 from node.config import LimitsSection
 from node.gateway.exchange.messages import FILE_CHUNK_BYTES
 from node.gateway.exchange.provider.adapter import Adapter, describe_node_timeout
+from node.gateway.exchange.service_errors import is_service_error
 from node.gateway.exchange.spool import FileWriter, SpooledResult
 from node.gateway.protocols.headers import build_response_head
 from node.gateway.protocols.messages import InvalidResponse, ParsedRequest, ReleasedResponse
@@ -36,6 +37,7 @@ class CallAdapter(Adapter):
     Attributes:
         status: The response's status code, once it has arrived.
         may_have_arrived: False as long as the service certainly did not get the request.
+        has_failed: Whether the whole response has arrived, and is a server error.
     """
 
     def __init__(
@@ -59,6 +61,7 @@ class CallAdapter(Adapter):
         self.parsed = parsed
         self.status: int | None = None
         self.may_have_arrived = False
+        self.has_failed = False
         self._source = source
         self._dataset = dataset
         self._patterns = patterns
@@ -125,6 +128,7 @@ class CallAdapter(Adapter):
                     f"{self._source.name}: {error}", public_detail=error.public_detail
                 ) from None
         writer.finish()
+        self.has_failed = is_service_error(released.head, result)
 
     def _read(self, response: ServiceResponse) -> ReleasedResponse:
         operation = self.parsed.operation

@@ -1,9 +1,12 @@
 """Records denied and failed exchange requests on the ledger, with equal ones aggregated."""
 
+import asyncio
+from contextlib import suppress
+from typing import Literal
+
 import msgspec
 
 from common.error_codes import is_failure
-from common.statistics.request_counter import INTERRUPTIONS
 from contracts.exchanges import (
     Denial,
     ExchangeRequest,
@@ -27,8 +30,17 @@ FAILURE_INTERVAL_S = 10.0
 It bounds how late the console of another node learns that a service is failing.
 """
 
+RESPONSE_DELAY_S = 0.01
+"""How long the denials of service responses, which wait for them, are collected for one record."""
+
+RESPONSE_WAIT_S = 1.0
+"""How long such a response waits. If the ledger takes longer, it is released before its denial."""
+
 RETRY_S = 1.0
 """Delay before a denial that the ledger could not accept is submitted again."""
+
+RESPONSE_ATTEMPTS_MAX = 30
+"""How often the denial of a response is submitted. After that, its call counts as served."""
 
 PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
@@ -61,21 +73,33 @@ class DenialRecorder:
         """Record that a request was refused or failed, unless it is only left to another node."""
         if code == "not-ready":
             return
-        if has_receipt and code in INTERRUPTIONS:  # reports count the void
-            return
         if not is_failure(code):
             self.denied += 1
         if has_receipt or not is_failure(code):
             delay_s = DENIAL_DELAY_S
         else:
             delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
-        commitment = request_commitment(self._node.first_ledger_id, request)
-        denial = Denial(request.exchange_id, request.consumer, commitment, code=code, count=1)
-        self._add(request.grant_id, denial, delay_s)
+        self._add(request.grant_id, self._build_denial(request, code), delay_s)
+
+    async def record_response(self, request: ExchangeRequest, code: str) -> None:
+        """Record one of `RESPONSE_CODES` for a certified receipt, and wait for the ledger.
+
+        The denial names the exchange, so it shares its record but is not merged with others. It
+        should precede the acknowledgement, which alone would show that the service works.
+        """
+        denial = self._build_denial(request, code)
+        submitted = asyncio.Event()
+        self._tasks.spawn(self._submit_response(request.grant_id, denial, submitted))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(submitted.wait(), RESPONSE_WAIT_S)
 
     async def stop(self) -> None:
         """Submit the queued denials and wait for the outcome."""
         await self._batcher.stop()
+
+    def _build_denial(self, request: ExchangeRequest, code: str) -> Denial:
+        commitment = request_commitment(self._node.first_ledger_id, request)
+        return Denial(request.exchange_id, request.consumer, commitment, code=code, count=1)
 
     def _add(self, grant_id: bytes, denial: Denial, delay_s: float) -> None:
         key = (b"" if denial.code == "unknown-grant" else grant_id, denial.consumer, denial.code)
@@ -91,9 +115,21 @@ class DenialRecorder:
         await self._tasks.sleep(delay_s)
         grant_id, denial = self._pending.pop(key)
         self._quota.release(denial.consumer)
-        outcome = await self._batcher.add(
-            grant_id, encode_for_peer(denial, self._node.rules), requests=denial.count
-        )
-        is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
-        if is_transient and not self._tasks.is_stopping:
+        if await self._submit(grant_id, denial) == "retry":
             self._add(grant_id, denial, RETRY_S)
+
+    async def _submit_response(self, grant_id: bytes, denial: Denial, done: asyncio.Event) -> None:
+        for _ in range(RESPONSE_ATTEMPTS_MAX):
+            result = await self._submit(grant_id, denial, delay_s=RESPONSE_DELAY_S)
+            done.set()
+            if result == "done":
+                return
+            await self._tasks.sleep(RETRY_S)
+
+    async def _submit(
+        self, grant_id: bytes, denial: Denial, *, delay_s: float | None = None
+    ) -> Literal["done", "retry"]:
+        data = encode_for_peer(denial, self._node.rules)
+        outcome = await self._batcher.add(grant_id, data, requests=denial.count, delay_s=delay_s)
+        is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
+        return "retry" if is_transient and not self._tasks.is_stopping else "done"

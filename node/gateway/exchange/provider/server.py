@@ -11,7 +11,8 @@ An `Adapter` supplies what differs between them. It has one step for each of the
 6. A write is sent only after its receipt is certified (`write_executor`). This replaces 7 and 8.
 7. A read that reaches the source gets a receipt, even if it fails (`response_builder`).
 8. Nothing is released until the receipt is certified (`receipt_certifier`).
-9. An exchange without a receipt gives back its reservation, and the subjects that it has counted.
+9. A service's server error is recorded as a failure before it is released (`denials`).
+10. An exchange without a receipt gives back its reservation, and the subjects that it counted.
 
 Any step can end the exchange with an `RpcError`, which is recorded as a denial. If the release does
 not complete, the `ExchangeTable` has the receipt voided.
@@ -25,6 +26,7 @@ from functools import cached_property, partial
 
 import structlog
 
+from common.error_codes import SERVICE_ERROR, SERVICE_REJECTED
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import get_grant
 from contracts.request_signatures import RequestSignature
@@ -46,6 +48,7 @@ from node.gateway.exchange.provider.authorizer import (
     check_refusal,
 )
 from node.gateway.exchange.provider.bulkhead import Bulkheads, Slot, SourceOverloaded
+from node.gateway.exchange.provider.call_adapter import CallAdapter
 from node.gateway.exchange.provider.call_receiver import CallReceiver
 from node.gateway.exchange.provider.denials import DenialRecorder
 from node.gateway.exchange.provider.exchange_table import (
@@ -70,6 +73,7 @@ from node.gateway.exchange.provider.response_builder import (
     ConsentSource,
     ReadJob,
     ResponseBuilder,
+    get_source_label,
 )
 from node.gateway.exchange.provider.revocations import RevocationSubmitter
 from node.gateway.exchange.provider.shared_usage import SharedUsage
@@ -206,6 +210,7 @@ class Provider:
             spool_bytes_max=self._node.config.limits.spool_bytes_max,
             journal=self._vault.exchange_journal,
             voids=self._voids,
+            denials=self._denials,
             clock=self._clock,
         )
 
@@ -431,20 +436,37 @@ class Provider:
                 # 6. Certify a write, then send it.
                 if adapter.mode == "write":
                     exchange = await self._writes.execute(preparation, job, slot)
-                    return exchange
-                # 7. Read the data, and build the receipt.
-                prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
-            # 8. Certify the receipt.
-            on_stall = partial(preparation.fail_waiters, TIMED_OUT.code, TIMED_OUT.detail)
-            exchange = await self._certifier.certify(prepared, preparation.signature, on_stall)
+                else:
+                    # 7. Read the data, and build the receipt.
+                    prepared = await self._builder.prepare(job, slot.run, preparation.interruption)
+            if exchange is None:
+                # 8. Certify the receipt.
+                on_stall = partial(preparation.fail_waiters, TIMED_OUT.code, TIMED_OUT.detail)
+                exchange = await self._certifier.certify(prepared, preparation.signature, on_stall)
+            # 9. Record a service's error.
+            if isinstance(adapter, CallAdapter) and exchange.gate.stopped is None:
+                await self._record_response(exchange, adapter)
             return exchange
         finally:
-            # 9. Keep or give back what was counted.
+            # 10. Keep or give back what was counted.
             self._reservations.end(grant.grant_id, has_receipt=exchange is not None)
             if exchange is None:
                 await self._vault.subjects.refund(preparation.request.exchange_id)
             else:
                 self._vault.subjects.confirm(preparation.request.exchange_id)
+
+    async def _record_response(self, exchange: ProviderExchange, adapter: CallAdapter) -> None:
+        """Tell the ledger and the operator what a receipt does not show: that a call failed."""
+        request, metrics = exchange.prepared.request, self._node.metrics
+        source = get_source_label(self._node, exchange.prepared.grant)
+        metrics.failing_services.record(source, has_failed=adapter.has_failed)
+        if adapter.has_failed:
+            exchange.mark_service_error()
+            metrics.source_errors.labels(source).inc()
+            await self._denials.record_response(request, SERVICE_ERROR)
+        elif adapter.mode == "write" and adapter.status == 500 and self._node.rules > 1:
+            # A node of 0.5.0, which only rules 1 allow, would take this code for an outage.
+            await self._denials.record_response(request, SERVICE_REJECTED)
 
     async def _open_adapter(
         self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack
@@ -462,10 +484,8 @@ class Provider:
         adapter = job.adapter
         if "grant-change" in adapter.interrupted_by:
             held.callback(asyncio.create_task(self._watch_grant(preparation)).cancel)
-        name, department = job.authorized.dataset.offer.name, self._author.department
-        is_hosted = department != self._node.config.node.department
         waiting = self._bulkheads.slot(
-            f"{department}/{name}" if is_hosted else name,
+            get_source_label(self._node, job.authorized.grant),
             concurrency_max=adapter.source.concurrency_max,
             consumer=preparation.request.consumer,
             workload=adapter.workload,
@@ -497,8 +517,6 @@ class Provider:
                 self._denials.record(request, error.code)
             return
         exchange = task.result()
-        if exchange.gate.stopped is not None:
-            self._denials.record(request, exchange.gate.stopped.code, has_receipt=True)
         if preparation.is_closed:
             exchange.gate.stop(RpcError("cancelled", CLOSED))
         self._table.add(exchange)

@@ -7,7 +7,7 @@ from contracts.grants import Grant, get_grant
 from contracts.state import emergencies_list
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.cells import CellBuilder, grant_url, total_cell
-from node.web.console.dashboard import get_usage_stats
+from node.web.console.dashboard import GrantRequests, count_grant_requests, get_usage_stats
 from node.web.console.page_context import PageContext
 from node.web.console.periods import PeriodChoice
 from node.web.console.tables import Cell, Table, Value, end_cell, time_cell
@@ -46,6 +46,7 @@ class EmergencyRow(NamedTuple):
     status: str
     end_ms: int
     verdict: str
+    requests: GrantRequests
 
 
 def list_emergencies(
@@ -55,7 +56,9 @@ def list_emergencies(
     grant_ids = view.list_items(emergencies_list())
     rows: list[EmergencyRow] = []
     cells = CellBuilder(ctx, view)
-    for grant in filter(None, (get_grant(view, grant_id) for grant_id in grant_ids)):
+    grants = list(filter(None, (get_grant(view, grant_id) for grant_id in grant_ids)))
+    counts = count_grant_requests(ctx, grants)
+    for grant in grants:
         assert grant.emergency is not None, "only emergencies are listed"
         request, review, end_ms = grant.request, grant.emergency.review, grant.end_ms
         is_reviewed = review is not None and selected.overlaps(*[review.event.time_ms] * 2)
@@ -70,7 +73,8 @@ def list_emergencies(
             url = grant_url(ctx, grant.grant_id.hex())
             verdict = "" if review is None else review.verdict
             status = get_grant_status(view, grant, now_ms)
-            rows.append(EmergencyRow(grant, title, fields, url, status, end_ms, verdict))
+            requests = counts[grant.grant_id]
+            rows.append(EmergencyRow(grant, title, fields, url, status, end_ms, verdict, requests))
     rows.sort(key=lambda row: (-row.grant.requested.time_ms, row.grant.grant_id))
     # Anybody can declare an emergency, so those that no provider has confirmed come last.
     rows.sort(key=lambda row: row.grant.emergency is None or row.grant.emergency.confirmed is None)
@@ -96,7 +100,7 @@ def _build_emergency_cells(
         ctx._(STATUSES[row.status]),
         time_cell(ctx, grant.requested.time_ms),
         end_cell(ctx, row.end_ms) if emergency.confirmed else None,
-        grant.exchanges - grant.voided,
+        row.requests.served,
         row.verdict and ctx._(VERDICTS[row.verdict]),
         None if emergency.review is None else emergency.review.findings,
     ]

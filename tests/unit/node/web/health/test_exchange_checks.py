@@ -1,5 +1,6 @@
 """`exchange_checks`: overloaded and failing sources, and ejected nodes."""
 
+import pytest
 from support import event_loop
 
 from ledger.types import NodeId
@@ -29,6 +30,20 @@ def test_source_that_hangs_is_not_called_overloaded() -> None:
     [check] = monitor.iter_checks()
     assert "failed reads: 16, requests shed: 40" in check.text
     assert "concurrency_max" not in check.remedy
+
+
+def test_server_error_is_reported_until_an_answer_or_for_an_hour(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    metrics = Metrics()
+    monitor = SourceLoadMonitor(metrics)
+    for dataset in ("people", "tax/debts", "flats"):
+        metrics.failing_services.record(dataset, has_failed=True)
+    metrics.failing_services.record("flats", has_failed=False)
+    own, hosted = monitor.iter_checks()
+    assert "people is failing" in own.text and (own.department, hosted.department) == ("", "tax")
+    monkeypatch.setattr("node.replication.runtime.metrics.FAILING_S", 0)
+    assert list(monitor.iter_checks()) == []
 
 
 def test_ejected_nodes_are_named_with_their_errors() -> None:
