@@ -91,6 +91,7 @@ CHECK_TITLES = {
     "recount": N_("Recounts"),
     "siblings": N_("Copies of tokens and files"),
     "sign-in": N_("My data"),
+    "services": N_("Failing services"),
     "source-load": N_("Load on data sources"),
     "sources": N_("Data sources"),
     "tokens": N_("Tokens"),
@@ -131,6 +132,11 @@ class HealthCheck:
     def title(self) -> str:
         """The untranslated title."""
         return CHECK_TITLES.get(self.name, self.name)
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether requests are failing. A service's fault is only a warning for the node itself."""
+        return self.state == "failed" or self.name == "services"
 
     @property
     def key(self) -> str:

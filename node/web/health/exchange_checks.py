@@ -58,7 +58,7 @@ class SourceLoadMonitor:
                 dataset=dataset,
             )
             hosted = dataset.rpartition("/")[0]
-            yield HealthCheck("source-load", "warning", text, _SERVICE_REMEDY, department=hosted)
+            yield HealthCheck("services", "warning", text, _SERVICE_REMEDY, department=hosted)
         for dataset, counters in sorted(self._read_counters().items()):
             increase = counters - self._samples[0].get(dataset, Counter())
             if increase and dataset not in failing:

@@ -184,6 +184,7 @@ def test_service_is_failing_from_a_server_error_until_it_answers(
                 any(f"service {dataset} is failing" in each.text for each in announced)
                 == is_failing
             )
+            assert any(each.is_outage for each in announced) == is_failing
             gauge = f'concordat_source_up{{dataset="{dataset}"}} {int(not is_failing)}'
             assert gauge in render_metrics(pair.provider).decode()
 

@@ -73,7 +73,6 @@ from node.gateway.exchange.provider.response_builder import (
     ConsentSource,
     ReadJob,
     ResponseBuilder,
-    get_source_label,
 )
 from node.gateway.exchange.provider.revocations import RevocationSubmitter
 from node.gateway.exchange.provider.shared_usage import SharedUsage
@@ -146,6 +145,8 @@ class Provider:
         self._node = node
         self._author = author
         self._check_edition = check_edition
+        is_hosted = author.department != node.config.node.department
+        self._label_prefix = f"{author.department}/" if is_hosted else ""
         self._vault = vault
         self._clock = ReleaseClock(node)
         self._tasks = tasks = TaskSet()
@@ -179,6 +180,7 @@ class Provider:
             tag_keys=self.tag_keys,
             access_log=access_log,
             consents=consents,
+            label_prefix=self._label_prefix,
         )
         self._calls = CallReceiver(node=node, sources=sources, alarms=vault.alarms)
         self._table = self._create_table()
@@ -458,7 +460,7 @@ class Provider:
     async def _record_response(self, exchange: ProviderExchange, adapter: CallAdapter) -> None:
         """Tell the ledger and the operator what a receipt does not show: that a call failed."""
         request, metrics = exchange.prepared.request, self._node.metrics
-        source = get_source_label(self._node, exchange.prepared.grant)
+        source = self._label_prefix + exchange.prepared.grant.request.dataset
         metrics.failing_services.record(source, has_failed=adapter.has_failed)
         if adapter.has_failed:
             exchange.mark_service_error()
@@ -485,7 +487,7 @@ class Provider:
         if "grant-change" in adapter.interrupted_by:
             held.callback(asyncio.create_task(self._watch_grant(preparation)).cancel)
         waiting = self._bulkheads.slot(
-            get_source_label(self._node, job.authorized.grant),
+            self._label_prefix + job.authorized.dataset.offer.name,
             concurrency_max=adapter.source.concurrency_max,
             consumer=preparation.request.consumer,
             workload=adapter.workload,
