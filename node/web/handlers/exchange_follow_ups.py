@@ -1,4 +1,4 @@
-"""Finds the follow-ups of receipts: acknowledgements, voids and the outcomes of writes.
+"""Finds the follow-ups of receipts: acknowledgements, voids, service errors, write outcomes.
 
 The ledger has no index of follow-ups. They usually arrive within seconds, so the leaves after
 the receipt are scanned, up to a limit.
@@ -9,7 +9,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from contracts.exchanges import Acknowledgement, Item, Void
+from common.error_codes import RESPONSE_CODES
+from common.statistics.request_counter import ReceiptFacts, RequestOutcome
+from contracts.exchanges import Acknowledgement, Denial, Item, Void
 from contracts.grants import get_grant
 from contracts.writes import WriteOutcome
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
@@ -27,7 +29,12 @@ FOLLOW_UP_LEAVES_MAX = BUNDLE_LEAVES_MAX
 CHUNK_LEAVES = 64
 """How many leaves are scanned at a time."""
 
-_FOLLOW_UP_KINDS = ("exchange.acknowledgements", "exchange.voids", "write.outcome")
+_FOLLOW_UP_KINDS = (
+    "exchange.acknowledgements",
+    "exchange.denials",
+    "exchange.voids",
+    "write.outcome",
+)
 
 
 @dataclass(slots=True)
@@ -51,12 +58,28 @@ class FollowUps(NamedTuple):
 
     Attributes:
         is_search_complete: Whether the ledger is known to have no others.
+        response: The provider's denial with one of `RESPONSE_CODES`.
     """
 
     acknowledgement: FollowUp[Acknowledgement] | None = None
     void: FollowUp[Void] | None = None
     write: FollowUp[WriteOutcome] | None = None
     is_search_complete: bool = True
+    response: FollowUp[Denial] | None = None
+
+    @property
+    def outcome(self) -> RequestOutcome | None:
+        """How the key figures count the request, or None if a denial counts it."""
+        facts = ReceiptFacts()
+        found: list[FollowUp[Any] | None] = [
+            self.acknowledgement,
+            self.void,
+            self.write,
+            self.response,
+        ]
+        for follow_up in sorted(filter(None, found), key=lambda each: each.record.leaf_index):
+            facts.add(follow_up.item)
+        return facts.outcome
 
 
 def iter_line_items(
@@ -89,7 +112,7 @@ class FollowUpFinder:
     ) -> dict[bytes, FollowUps]:
         """Return the follow-ups of one record's receipts. Each call may spend the whole budget."""
         has_writes = any(line.mode == "write" for line in receipts.body.lines)
-        if not (self._grant.acknowledged or self._grant.voided or has_writes):
+        if not (self._grant.acknowledged or self._grant.voided or self._grant.denied or has_writes):
             return dict.fromkeys(exchange_ids, FollowUps())
         start = position = receipts.leaf_index + 1
         stop = min(self._tree_size, start + FOLLOW_UP_LEAVES_MAX)
@@ -106,7 +129,11 @@ class FollowUpFinder:
         for exchange_id in exchange_ids:
             first = self._select(exchange_id, start)
             found[exchange_id] = FollowUps(
-                first.get(Acknowledgement), first.get(Void), first.get(WriteOutcome), is_complete
+                first.get(Acknowledgement),
+                first.get(Void),
+                first.get(WriteOutcome),
+                is_complete,
+                first.get(Denial),
             )
         return found
 
@@ -144,11 +171,14 @@ class FollowUpFinder:
                     FollowUp(record, record.body)
                 )
             return
+        is_denials = record.header.kind == "exchange.denials"
+        if is_denials and record.header.department != self._grant.request.provider:
+            return
         for line, items in iter_line_items(self._view, record, self._budget):
             if line.grant_id != self._grant.grant_id:
                 continue
             for item in items.values():
                 if item is None:
                     self._last_unreadable_leaf = max(self._last_unreadable_leaf, record.leaf_index)
-                else:
+                elif not isinstance(item, Denial) or item.code in RESPONSE_CODES:
                     self._follow_ups[item.exchange_id].append(FollowUp(record, item))

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
+from common.error_codes import RESPONSE_CODES, SERVICE_REJECTED
 from common.statistics.request_counter import classify_unserved
 from contracts.exchanges import Denial, Receipt, build_acknowledgement
 from contracts.external_exchanges import EXTERNAL_ID_SUFFIX
@@ -90,28 +91,26 @@ class ListedExchange(NamedTuple):
         """Which of `OUTCOMES` it counts as. None if it is unreadable, or a denial counts for it."""
         if not isinstance(self.item, Receipt):
             return None if self.item is None else classify_unserved(self.item)
-        acknowledgement, void, write, _ = self.follow_ups
-        if acknowledgement and void and acknowledgement.record.leaf_index < void.record.leaf_index:
-            void = None  # only the first follow-up counts
-        voided_as = None if void is None else classify_unserved(void.item)
-        if write is not None and write.item.outcome != "completed":
-            return classify_unserved(write.item) or voided_as
-        return "served" if void is None else voided_as
+        return self.follow_ups.outcome
 
     @property
     def status(self) -> str:
         """What the ledger says about it. A receipt alone does not mean that data was released."""
         if not isinstance(self.item, Receipt):
             return self.outcome or "unreadable"
-        acknowledgement, void, write, is_search_complete = self.follow_ups
+        acknowledgement, void, write, is_search_complete, response = self.follow_ups
         if acknowledgement is not None:
             outcome_record = acknowledgement.item.outcome_record
             expected = build_acknowledgement(self.item, self.record.record_id, outcome_record)
             is_contradicted = void is not None and not was_sent_in_full(self.item, void.item)
             if acknowledgement.item != expected or is_contradicted:
                 return "disputed"
+        if response is not None and response.item.code == SERVICE_REJECTED:
+            return "write-rejected"
         if write is not None:
             return f"write-{write.item.outcome}"
+        if response is not None and void is None:
+            return "failed"
         if acknowledgement is not None:
             return "received"
         if void is not None:
@@ -207,6 +206,8 @@ class ExchangeSearch:
 
     def _matches(self, exchange: ListedExchange) -> bool:
         selected, item = self._selected, exchange.item
+        if isinstance(item, Denial) and item.code in RESPONSE_CODES:
+            return False  # it is shown with its receipt
         if isinstance(item, Receipt):
             is_application = selected.application in (None, item.application or "")
             if not is_application or item.subjects < selected.people_min:

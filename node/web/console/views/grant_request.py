@@ -26,6 +26,7 @@ from contracts.state import consumer_grants_list, receipts_list
 from node.gateway.exchange.batcher import ACTOR as GATEWAY
 from node.gateway.policies.auto_approval import ACTOR as POLICY_ENGINE
 from node.replication.storage.ledger_view import LedgerView
+from node.web.console.dashboard import count_grant_requests
 from node.web.console.example_requests import build_example_requests
 from node.web.console.field_labels import load_description
 from node.web.console.page_context import (
@@ -192,7 +193,10 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "field_count": len(rows),
             "hidden_row_count": len(rows[row_count:]),
             "other_grants": select_page(ctx, "existing", other_grants, OTHER_GRANTS_MAX),
-            "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
+            "prior_usage": (
+                prior := _prior_usage(department, view, grant) if is_provider else None
+            ),
+            "grant_requests": count_grant_requests(ctx, [grant, prior.grant if prior else grant]),
             "history": describe_history(ctx, view, grant, HISTORY_MAX),
             "last_action": describe_last_action(ctx, view, grant),
             "last_message": find_last_message(view, grant),

@@ -100,7 +100,13 @@ def test_list_agrees_with_the_totals_of_every_day_and_outcome(ledger: Ledger) ->
         ledger.void(ledger.own, reason)
     ledger.exchange(ledger.own)
     ledger.void(ledger.own, "grant-revoked", delivered_bytes=1)
+    ledger.exchange(ledger.own, number=2)
+    ledger.deny(
+        ledger.own, "service-error", number=1, exchange_id=ledger.received[ledger.own][-1][0]
+    )
+    ledger.acknowledge(ledger.own)
     without_statistics = ledger.statuses()
+    assert without_statistics[:2] == ["failed", "unconfirmed"]
     stats = ledger.count()
     assert ledger.statuses() == without_statistics
     for day, outcome in product(range(6), OUTCOMES):
@@ -159,12 +165,13 @@ def test_each_receipt_has_the_status_of_its_follow_ups(ledger: Ledger) -> None:
         ("completed", ZERO, "served"),
         ("rejected", ZERO, "denied"),
         ("unknown", ZERO, "failed"),
-        ("unknown", None, None),
+        ("unknown", None, "failed"),
     ],
 )
 def test_write_has_its_outcome(result: Any, response: bytes | None, outcome: str | None) -> None:
     receipt = exchanges.Receipt(ZERO, ZERO, ZERO, ZERO, 0, 0, 0, ZERO)
-    follow_ups = FollowUps(write=FollowUp(Mock(), WriteOutcome(Mock(), result, None, response)))
+    status = {"completed": 200, "rejected": 409, "unknown": 500}[result]
+    follow_ups = FollowUps(write=FollowUp(Mock(), WriteOutcome(Mock(), result, status, response)))
     write = ListedExchange(Mock(), 0, receipt, "write", follow_ups)
     assert (write.status, write.outcome) == (f"write-{result}", outcome)
 
