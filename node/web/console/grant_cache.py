@@ -1,4 +1,4 @@
-"""An in-memory index of the grants that are active or await an action.
+"""An in-memory index of the grants that are active, await an action or have recently changed.
 
 The ledger state has no such index. The first lookup scans all grants, and later lookups read only
 the blocks added since. The index stays empty until it is first used.
@@ -13,14 +13,16 @@ from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import get_dataset
+from contracts.consortium import get_setting
 from contracts.grants import Grant, get_grant, get_next_action
+from contracts.state import View, grant_events_list
 from node.replication.storage.ledger_view import LedgerView
 
 INCREMENTAL_LEAVES_MAX = 50_000
 """Number of new leaves above which a full rescan is faster than an incremental update."""
 
 RECENT_MS = 14 * DAY_MS
-"""How long a consumer is shown that its access has changed. Ended grants stay indexed that long."""
+"""How long the Inbox shows a decision or a change. Ended grants stay indexed that long."""
 
 EXPIRED_SHOWN_MS = 90 * DAY_MS
 """How long a consumer is reminded of an expired grant. Such grants stay indexed that long."""
@@ -33,7 +35,9 @@ class _Summary(NamedTuple):
 
     Attributes:
         awaits_action: Whether a department has to act.
-        end_ms: Unix time at which the grant expires, or was revoked.
+        is_undecided: Whether a version or an emergency has had no decision, even if none can come.
+        end_ms: Unix time at which the grant expires or its request lapses, or of a final status.
+        changed_ms: Unix time of its latest record.
         open_until_ms: Unix time from which the grant is neither active nor awaits an action.
         evict_at_ms: Unix time from which no lookup returns it.
     """
@@ -43,10 +47,33 @@ class _Summary(NamedTuple):
     dataset: str
     awaits_action: bool
     is_approved: bool
-    was_granted: bool
+    is_undecided: bool
     end_ms: int
+    changed_ms: int
     open_until_ms: float
     evict_at_ms: float
+
+
+def find_lapse_ms(view: View, grant: Grant) -> int | None:
+    """Return the Unix time at which a pending version or unconfirmed emergency lapses, or None."""
+    until_ms = grant.allowed_terms.valid_until_ms
+    if grant.emergency is not None and grant.emergency.confirmed is None:
+        return min(until_ms, grant.requested.time_ms + get_setting(view, "emergency-confirm-ms"))
+    return None if grant.pending is None else until_ms
+
+
+def _match_party(view: View, department: str) -> Callable[[_Summary], bool]:
+    """Return a test of whether a department is a grant's consumer, provider or co-approver."""
+
+    @cache
+    def co_approves(provider: str, name: str) -> bool:
+        dataset = get_dataset(view, provider, name)
+        return dataset is not None and department in dataset.offer.co_approvers
+
+    return lambda summary: (
+        department in (summary.consumer, summary.provider)
+        or co_approves(summary.provider, summary.dataset)
+    )
 
 
 class GrantCache:
@@ -63,21 +90,12 @@ class GrantCache:
         self, view: LedgerView, department: str, *, now_ms: int, until_ms: int
     ) -> Iterator[Grant]:
         """Yield a department's grants that await an action or expire before `until_ms`."""
-
-        @cache
-        def co_approves(provider: str, name: str) -> bool:
-            dataset = get_dataset(view, provider, name)
-            return dataset is not None and department in dataset.offer.co_approvers
-
+        is_party = _match_party(view, department)
         return self._select(
             view,
             now_ms,
             lambda summary: (
-                (summary.awaits_action or summary.end_ms < until_ms)
-                and (
-                    department in (summary.consumer, summary.provider)
-                    or co_approves(summary.provider, summary.dataset)
-                )
+                (summary.awaits_action or summary.end_ms < until_ms) and is_party(summary)
             ),
         )
 
@@ -121,15 +139,27 @@ class GrantCache:
             ),
         )
 
-    def recently_granted(self, view: LedgerView, consumer: str, *, now_ms: int) -> Iterator[Grant]:
-        """Yield a consumer's grants that were approved, unless they ended over `RECENT_MS` ago."""
+    def recently_decided(
+        self, view: LedgerView, department: str, *, now_ms: int
+    ) -> Iterator[Grant]:
+        """Yield a department's grants that have had a record in the last `RECENT_MS`."""
+        is_party = _match_party(view, department)
+        return self._select(
+            view,
+            now_ms,
+            lambda summary: now_ms < summary.changed_ms + RECENT_MS and is_party(summary),
+            include_ended=True,
+        )
+
+    def recently_open(self, view: LedgerView, department: str, *, now_ms: int) -> Iterator[Grant]:
+        """Yield a department's own and undecided grants, including the recently ended."""
+        is_party = _match_party(view, department)
         return self._select(
             view,
             now_ms,
             lambda summary: (
-                summary.was_granted
-                and summary.consumer == consumer
-                and now_ms < summary.end_ms + RECENT_MS
+                (summary.is_undecided and is_party(summary))
+                or (summary.consumer == department and now_ms < summary.end_ms + RECENT_MS)
             ),
             include_ended=True,
         )
@@ -192,23 +222,27 @@ class GrantCache:
         self._summaries.pop(grant.grant_id, None)
         (self._legal_hold_ids.add if grant.holds else self._legal_hold_ids.discard)(grant.grant_id)
         awaited = get_next_action(view, grant, time_ms=0)
-        was_granted = grant.status in ("approved", "suspended", "revoked")
-        if awaited is None and not was_granted:
-            return
-        request, is_revoked = grant.request, grant.status == "revoked"
-        end_ms = grant.decided.time_ms if is_revoked else request.valid_until_ms
-        open_until_ms: float = 0 if is_revoked else end_ms
+        request, lapse_ms = grant.request, find_lapse_ms(view, grant)
+        is_granted = grant.status in ("approved", "suspended")
+        end_ms = lapse_ms if lapse_ms and grant.status == "requested" else grant.end_ms
+        open_until_ms: float = end_ms if is_granted else 0
         if awaited is not None:  # of the awaited actions, only confirming an emergency lapses
             open_until_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
+        latest = view.read_listed_record(grant_events_list(grant.grant_id), grant.events.count - 1)
+        changed_ms = view.read_block_header(latest.height).time_ms
         kept_ms = EXPIRED_SHOWN_MS if grant.status == "approved" else RECENT_MS
+        evict_at_ms = max(open_until_ms, end_ms + kept_ms, changed_ms + RECENT_MS)
+        if grant.pending is not None:  # its dataset's withdrawal is reported whenever it comes
+            evict_at_ms = float("inf")
         self._summaries[grant.grant_id] = _Summary(
             consumer=grant.consumer,
             provider=request.provider,
             dataset=request.dataset,
             awaits_action=awaited is not None,
             is_approved=grant.status == "approved",
-            was_granted=was_granted,
+            is_undecided=grant.pending is not None or grant.status == "requested",
             end_ms=end_ms,
+            changed_ms=changed_ms,
             open_until_ms=open_until_ms,
-            evict_at_ms=max(open_until_ms, end_ms + kept_ms if was_granted else 0),
+            evict_at_ms=evict_at_ms,
         )

@@ -30,8 +30,6 @@ from common.i18n import N_
 from common.terms.rows import Row
 from contracts import consortium
 from contracts.calendars import DAY_MS
-from contracts.consortium import get_active_departments
-from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, get_next_action
 from contracts.text_formatting import is_printable
 from ledger.quotas import select_fairly
@@ -44,13 +42,12 @@ from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
-from node.web.console.views.access_changes import list_access_changes
+from node.web.console.pending_votes import list_pending_votes
+from node.web.console.views.access_changes import list_notices
 from node.web.console.views.consortium import DepartmentTitles
-from node.web.console.views.dataset_changes import (
-    DatasetChange,
-    describe_dataset_change,
-)
+from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import grant_title
+from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
 from node.web.console.views.inbox import SHOWN_MAX
 from node.web.console.views.renewals import format_renewal_command, list_grants_to_renew
 from node.web.handlers.consortium import action_to_json, list_members
@@ -78,7 +75,7 @@ TITLE_MAX = 100
 """Maximum length of a title, in characters."""
 
 LINE_MAX = 400
-"""Maximum length of a line about a changed dataset, in characters."""
+"""Maximum length of a reason, or of a line about what has changed, in characters."""
 
 FINDING_MAX = 2_000
 """Maximum length of a health check's text, in characters."""
@@ -126,9 +123,9 @@ class Notification(NamedTuple):
         role: The role that has to act.
         due_ms: The deadline, if any.
         path: URL path of the item's page.
-        detail: An untrusted line that says who caused the item, and why.
+        detail: An untrusted line that says who decided the item, and why.
         grant: The grant whose terms the email lists, if any.
-        dataset_change: If set, the email describes it and its effect on `grant` instead.
+        notice: If set, the email describes what it has changed about `grant` instead.
         remedy: A trusted line that says what to do.
         check: If set, the email describes this health warning instead.
     """
@@ -142,7 +139,7 @@ class Notification(NamedTuple):
     path: str
     detail: str = ""
     grant: Grant | None = None
-    dataset_change: DatasetChange | None = None
+    notice: Notice | None = None
     remedy: str = ""
     check: HealthCheck | None = None
 
@@ -162,30 +159,14 @@ def pending_notifications(
     for ending in list_grants_to_renew(view, grants, own_department, now_ms=now_ms):
         if ending.pending is None or ending.request.valid_until_ms <= now_ms:
             yield _renewal_notification(view, ending, translator, now_ms)
-    for changed, change in list_access_changes(view, grants, own_department, now_ms=now_ms):
-        author = change.department and get_department_title(view, change.department, translator)
+    for grant, notice in list_notices(view, grants, own_department, now_ms=now_ms):
+        yield _decision_notification(view, grant, notice, own_department, translator)
+    for proposal in list_pending_votes(view, own_department, now_ms=now_ms):
+        description = titles.describe_action(action_to_json(proposal.action))
+        key, page = f"{proposal.proposal_id.hex()[:32]} vote", ROLE_PAGES["delegate"]
         yield Notification(
-            key=f"{changed.grant_id.hex()[:32]} access {change.time_ms} {change.department}",
-            origin=change.department or own_department,
-            role="steward",
-            sentence=change.sentence,
-            title=grant_title(view, changed, translator),
-            due_ms=None,
-            path=f"/console/requests/{changed.grant_id.hex()}",
-            detail=f"{author}: {change.reason}" if change.reason else author,
-            grant=changed if change.dataset_change else None,
-            dataset_change=change.dataset_change,
+            key, proposal.proposer, "delegate", VOTE, description, proposal.expires_ms, page
         )
-    active_departments = get_active_departments(view)
-    for proposer in active_departments if own_department in active_departments else ():
-        for proposal in get_open_proposals(view, proposer, time_ms=now_ms):
-            if own_department not in (ballot.department for ballot in proposal.ballots):
-                description = titles.describe_action(action_to_json(proposal.action))
-                key = f"{proposal.proposal_id.hex()[:32]} vote"
-                page = ROLE_PAGES["delegate"]
-                yield Notification(
-                    key, proposer, "delegate", VOTE, description, proposal.expires_ms, page
-                )
 
 
 def _grant_notifications(
@@ -205,6 +186,31 @@ def _grant_notifications(
         yield Notification(
             key, grant.consumer, "steward", sentence, title, awaited.due_ms, page, grant=grant
         )
+
+
+def _decision_notification(
+    view: LedgerView, grant: Grant, notice: Notice, own_department: str, translator: Translator
+) -> Notification:
+    grant_id = grant.grant_id.hex()
+    name = partial(get_department_title, view, language=translator)
+    title, detail = grant_title(view, grant, translator), ", ".join(map(name, notice.authors))
+    is_own = grant.consumer == own_department
+    has_free_text = bool(notice.reason) and not is_own and notice.department == grant.consumer
+    if notice.reason and not has_free_text:
+        detail += f": {notice.reason}"
+    return Notification(
+        key=f"{grant_id[:32]} access {notice.time_ms} {notice.department} cause {notice.cause}",
+        origin=notice.department or own_department,
+        role="steward",
+        sentence=notice.get_sentence(grant, own_department),
+        title=title if is_own else f"{name(grant.consumer)}: {title}",
+        due_ms=None,
+        path=f"/console/requests/{grant_id}",
+        detail=detail,
+        grant=grant,
+        notice=notice,
+        remedy=translator(FREE_TEXT) if has_free_text else "",
+    )
 
 
 def _renewal_notification(
@@ -445,7 +451,10 @@ class Notifier:
         for recipient in (_recipient_key(role, address) for address in addresses):
             known = before.get(recipient, before.get(role, {}))  # 0.5.0 stored one list per role
             self._announced[recipient] = {  # min() rearms the reminder of a postponed deadline
-                key: min(stage, stages[key]) for key, stage in known.items() if key in stages
+                key: min(before_stage, stage)
+                for key, stage in stages.items()
+                # 0.5.0 stored the key of a notice without its cause.
+                if (before_stage := known.get(key) or known.get(key.partition(" cause ")[0]))
             }
 
     def _select_new(
@@ -551,13 +560,9 @@ class Notifier:
             return
         yield f"{translator(item.sentence)}: {sanitize_title(item.title)}"
         if item.detail:
-            yield sanitize_title(item.detail)
-        if item.grant is not None and item.dataset_change is not None:
-            effect, rows = describe_dataset_change(
-                self._department.node.view(), translator, item.grant, item.dataset_change
-            )
-            yield effect
-            yield from (_truncate(line, LINE_MAX) for line in self._format_rows(rows))
+            yield _truncate(_sanitize_line(item.detail), LINE_MAX)
+        if item.grant is not None and item.notice is not None:
+            yield from self._describe_notice(item.grant, item.notice)
         elif item.grant is not None:
             yield from self._list_terms(item.grant)
         if item.due_ms is not None:
@@ -565,6 +570,18 @@ class Notifier:
         if item.remedy:
             yield item.remedy
         yield self._department.config.console.base_url + item.path
+
+    def _describe_notice(self, grant: Grant, notice: Notice) -> Iterator[str]:
+        """Yield the lines that say what a notice has changed. Blocks."""
+        view, translator = self._department.node.view(), self._translator
+        if notice.dataset_change is not None:
+            effect, rows = describe_dataset_change(view, translator, grant, notice.dataset_change)
+            yield effect
+        else:
+            rows = list_decided_terms(view, translator, grant, notice, with_free_text=False)
+        if notice.has_new_filter and grant.consumer == self._department.name:
+            yield translator(FILTER_CHANGED)
+        yield from (_truncate(line, LINE_MAX) for line in self._format_rows(rows))
 
     def _list_terms(self, grant: Grant) -> Iterator[str]:
         """Yield the terms that await action as indented lines. Blocks."""

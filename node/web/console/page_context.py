@@ -18,10 +18,12 @@ from node.errors import LocalizedText
 from node.roles import ROLES
 from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
+from node.web.console.pending_votes import list_pending_votes
 from node.web.console.pseudonyms import Pseudonyms
 from node.web.console.sessions import Session
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.downloads import Download
+from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.tokens import Token
 
@@ -123,6 +125,12 @@ class PageContext:
     def path_params(self) -> dict[str, str]:
         """The path parameters, by name."""
         return self.request.path_params
+
+    def count_pending_votes(self) -> int:
+        """Return the number of proposals that await the department's vote. Blocks."""
+        now_ms = self.department.node.ledger_clock.now_ms()
+        with open_snapshot(self.department) as view:
+            return len(list_pending_votes(view, self.department.name, now_ms=now_ms))
 
     def path_name(self, name: str) -> str:
         """Return a path parameter that is a name on the ledger. Raises Problem unless ASCII."""

@@ -1,6 +1,5 @@
 """Reads a grant's earlier versions, of which the state keeps only a summary."""
 
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -27,6 +26,7 @@ class GrantVersion(NamedTuple):
         record_id: Of the record that requested it.
         allowed: The requested terms, as narrowed by the approvals so far.
         approval: The record that put it in force, or None if it has never been.
+        approvers: The departments that have approved it, in that order.
     """
 
     number: int
@@ -35,6 +35,7 @@ class GrantVersion(NamedTuple):
     allowed: GrantRequest
     approval: StoredRecord | None = None
     is_refused: bool = False
+    approvers: tuple[str, ...] = ()
 
 
 def get_requested_terms(record: StoredRecord) -> GrantRequest:
@@ -61,8 +62,22 @@ def list_versions(view: LedgerView, grant: Grant) -> list[GrantVersion]:
             versions[-1] = last._replace(
                 allowed=narrow_terms(view, last.allowed, getattr(record.body, "part", None)),
                 approval=record if is_complete else None,
+                approvers=tuple(dict.fromkeys((*last.approvers, record.header.department))),
             )
+    is_withdrawn = grant.status == "withdrawn" and grant.emergency is None
+    if is_withdrawn and len(versions) == 1 and not _is_unanimous(view, versions[0]):
+        return [versions[0]._replace(approval=None)]
     return versions
+
+
+def _is_unanimous(view: LedgerView, version: GrantVersion) -> bool:
+    """Return whether all approvers of that time had approved. A withdrawn grant does not say."""
+    if version.approval is None:
+        return False
+    terms, time_ms = version.requested, view.read_block_header(version.approval.height).time_ms
+    newest_first = reversed(view.dataset_versions(terms.provider, terms.dataset))
+    offer = next(each.offer for each in newest_first if each.time_ms <= time_ms)
+    return {terms.provider, *offer.co_approvers} <= set(version.approvers)
 
 
 def narrow_terms(view: View, terms: GrantRequest, part: PartialApproval | None) -> GrantRequest:
@@ -88,16 +103,3 @@ def find_held_terms(view: LedgerView, grant: Grant, application: str | None) -> 
         if version.approval is not None and application in version.allowed.applications:
             return version.allowed
     return None
-
-
-def iter_row_filter_changes(view: LedgerView, grant: Grant) -> Iterator[StoredRecord]:
-    """Yield the approvals that put another row filter in force than the last or the requested."""
-    if grant.version == 1 and grant.original_request is None:
-        return
-    previous = None
-    for version in list_versions(view, grant):
-        if version.approval is not None:
-            baselines = (version.requested, previous or version.requested)
-            if any(each.row_filter != version.allowed.row_filter for each in baselines):
-                yield version.approval
-            previous = version.allowed

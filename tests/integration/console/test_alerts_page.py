@@ -28,7 +28,7 @@ from node.admin.server.app import make_app
 from node.web.console.grant_cache import RECENT_MS, GrantCache
 from node.web.console.notifications import Notifier
 from node.web.console.views import grants
-from node.web.console.views.access_changes import list_access_changes
+from node.web.console.views.access_changes import list_notices
 from node.web.handlers import alerts
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.ledger_reads import open_snapshot
@@ -133,6 +133,13 @@ def test_alerts_list_first_export_and_emergencies(
 def test_consumer_is_told_who_changed_its_access_and_why(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         provider, consumer, grant_id = harness.provider, harness.consumer, harness.sample_grant_id
+
+        def list_sentences(after_ms: int) -> list[str]:
+            now_ms = consumer.node.clock.now_ms() + after_ms
+            with open_snapshot(consumer) as view:
+                changes = list_notices(view, GrantCache(), consumer.name, now_ms=now_ms)
+            return [change.wording.to_consumer for _, change in changes]
+
         for kind, reason in (("suspend", "a leak"), ("resume", "it was fixed")):
             await write(harness, provider, f"grant.{kind}", GrantDecision(grant_id, reason))
         suspension = Propose(SuspendDepartment("registry"), "a stolen key")
@@ -147,6 +154,8 @@ def test_consumer_is_told_who_changed_its_access_and_why(tmp_path: Path) -> None
             resumption = Propose(ResumeDepartment("registry"), "a new key")
             await write(harness, consumer, "consortium.propose", resumption)
             await start_emergency(harness, "a flood")
+            expired = "Your emergency access has expired"
+            assert expired in list_sentences(3 * DAY_MS)
             withdrawal = DatasetWithdraw("residents", "replaced")
             await write(harness, provider, "dataset.withdraw", withdrawal)
             page = await read_page(visit, "/console/inbox", until="“replaced”")
@@ -160,14 +169,7 @@ def test_consumer_is_told_who_changed_its_access_and_why(tmp_path: Path) -> None
                 await asyncio.sleep(0.01)
             text = server.mails[0].get_content()
             assert "Your grant was revoked: Residents\nRegistry: no longer lawful\n" in text
-
-        def list_sentences(after_ms: int) -> list[str]:
-            now_ms = consumer.node.clock.now_ms() + after_ms
-            with open_snapshot(consumer) as view:
-                changes = list_access_changes(view, GrantCache(), consumer.name, now_ms=now_ms)
-            return [change.sentence for _, change in changes]
-
-        assert "Your emergency access has expired" in list_sentences(3 * DAY_MS)
+        assert expired not in list_sentences(3 * DAY_MS)  # it has ended with its dataset
         assert list_sentences(3 * DAY_MS + RECENT_MS) == []
 
     run(tmp_path, scenario)

@@ -112,7 +112,7 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             assert len(server.mails) == 2  # the consumer has to act next
             theirs = Notifier(configure_email(harness.consumer, server, "zh-Hans"), GrantCache())
             await theirs.poll()
-            assert server.mails[-1]["Subject"] == "Concordat: 待办事项 (1)"
+            assert server.mails[-1]["Subject"] == "Concordat: 待办事项 (2)"  # with the approval
             assert "关于您申请的一个问题等待您答复: 居民" in server.mails[-1].get_content()
 
     run(tmp_path, scenario)

@@ -1,93 +1,78 @@
-"""Tells a consumer what has recently stopped or restored its access, or changed its datasets.
+"""Tells a department what others have recently decided about its grants, datasets and requests.
 
-The changes are derived from the ledger on each request, so every node of a department shows the
-same ones, and none is lost while a node is down.
+The notices are derived from the ledger on each request, so every node of a department shows the
+same ones, and none is lost while a node is down. `grant_notices` reads a grant's own records. This
+module adds what happens around the grant: deadlines, changes to datasets, and votes on members.
 """
 
 from collections.abc import Iterator
 from functools import cache, partial
-from typing import NamedTuple
 
 from common.i18n import N_
 from contracts.catalogue import DatasetVersion, DatasetWithdraw, get_dataset
 from contracts.consortium import get_member
 from contracts.governance import get_proposal
 from contracts.grants import Grant, get_grant
-from node.replication.storage.ledger_view import LedgerView, StoredRecord
-from node.system.scan_cache import cache_for_scans
-from node.web.console.grant_cache import RECENT_MS, GrantCache
-from node.web.console.views.dataset_changes import (
-    DatasetChange,
-    list_dataset_changes,
-    list_versions_since,
-)
-from node.web.console.views.grant_history import get_action, get_comment, iter_history
-from node.web.handlers.grant_versions import iter_row_filter_changes
+from node.replication.storage.ledger_view import LedgerView
+from node.web.console.grant_cache import RECENT_MS, GrantCache, find_lapse_ms
+from node.web.console.views.dataset_changes import list_dataset_changes, list_versions_since
+from node.web.console.views.grant_notices import Notice, Wording, list_decisions
 
-HISTORY_ITEMS_MAX = 20_000
-"""Grants and changes in the cache of histories. The others are read for each request."""
-
-_DECISIONS = {
-    "suspend": N_("Your grant was suspended"),
-    "resume": N_("A suspension of your grant was lifted"),
-    "revoke": N_("Your grant was revoked"),
-    "unjustified": N_("Your emergency was ruled unjustified"),
-}
 _PROVIDER_VOTES = {
-    "suspended": N_("The consortium has suspended the provider"),
-    "active": N_("The consortium has reinstated the provider"),
-    "retired": N_("The consortium has removed the provider"),
+    "suspended": Wording(N_("The consortium has suspended the provider"), "", "stops"),
+    "active": Wording(N_("The consortium has reinstated the provider"), "", "restores"),
+    "retired": Wording(N_("The consortium has removed the provider"), "", "stops"),
 }
 _CONSUMER_VOTES = {
-    "suspended": N_("The consortium has suspended your department"),
-    "active": N_("The consortium has reinstated your department"),
-    "retired": N_("The consortium has removed your department"),
+    "suspended": Wording(N_("The consortium has suspended your department"), "", "stops"),
+    "active": Wording(N_("The consortium has reinstated your department"), "", "restores"),
+    "retired": Wording(
+        N_("The consortium has removed your department"),
+        N_("The consortium has removed the consumer"),
+        "stops",
+    ),
 }
-_CHANGED = N_("A dataset that you use has changed")
-_FILTER_CHANGED = N_("A changed row filter changes the answers that your applications get")
-_WITHDRAWN = N_("The dataset was withdrawn")
-_EXPIRED = N_("Your emergency access has expired")
-_ORIGIN_STOPPED = N_("The provider has lost access to a source of this dataset")
-_ORIGIN_RESTORED = N_("A suspension of a source of this dataset was lifted")
+_CHANGED = Wording(N_("A dataset that you use has changed"))
+_WITHDRAWN = Wording(N_("The dataset was withdrawn"), N_("The dataset was withdrawn"), "stops")
+_EXPIRED = Wording(N_("Your emergency access has expired"), "", "stops")
+_LAPSED = Wording(
+    N_("Your request has lapsed, because its period ended before a decision"),
+    N_("A request has lapsed, because its period ended before a decision"),
+    "denies",
+)
+_UNCONFIRMED = Wording(
+    N_("Your emergency request has lapsed without a confirmation"),
+    N_("An emergency request has lapsed without a confirmation"),
+    "denies",
+)
+_ORIGIN_CHANGES = {
+    "stops": Wording(N_("The provider has lost access to a source of this dataset"), "", "stops"),
+    "restores": Wording(N_("A suspension of a source of this dataset was lifted"), "", "restores"),
+}
 
 
-class AccessChange(NamedTuple):
-    """An event that stopped or restored access, or a new version of the dataset.
-
-    Attributes:
-        sentence: What happened, untranslated.
-        department: Who decided it or proposed the vote. Empty if a deadline passed.
-        reason: That department's reason.
-        is_restoring: Whether an obstacle was lifted. Others may remain.
-    """
-
-    time_ms: int
-    sentence: str
-    department: str = ""
-    reason: str = ""
-    is_restoring: bool = False
-    dataset_change: DatasetChange | None = None
-
-
-def list_access_changes(
-    view: LedgerView, grants: GrantCache, consumer: str, *, now_ms: int
-) -> list[tuple[Grant, AccessChange]]:
-    """Return the changes to a consumer's grants in the last `RECENT_MS`, newest first. Blocks."""
+def list_notices(
+    view: LedgerView, grants: GrantCache, department: str, *, now_ms: int
+) -> list[tuple[Grant, Notice]]:
+    """Return a department's notices of the last `RECENT_MS`, newest first. Blocks."""
     finder = _ChangeFinder(view, now_ms)
-    changes = [
-        (grant, change)
-        for grant in grants.recently_granted(view, consumer, now_ms=now_ms)
-        for find in (
-            finder.iter_direct,
-            finder.iter_inherited,
-            finder.iter_versions,
-            finder.iter_filters,
-        )
-        for change in find(grant)
-        if max(now_ms - RECENT_MS, grant.requested.time_ms) <= change.time_ms
-        and change.time_ms <= grant.request.valid_until_ms
+    notices = [
+        (grant, notice)
+        for grant in grants.recently_decided(view, department, now_ms=now_ms)
+        for notice in list_decisions(view, grant)
+        if notice.department != department
     ]
-    return sorted(changes, key=lambda item: item[1].time_ms, reverse=True)
+    notices += [
+        (grant, notice)
+        for grant in grants.recently_open(view, department, now_ms=now_ms)
+        for notice in finder.list_changes(grant, department)
+    ]
+    recent = [
+        (grant, notice)
+        for grant, notice in notices
+        if notice.time_ms >= now_ms - RECENT_MS and notice.get_sentence(grant, department)
+    ]
+    return sorted(recent, key=lambda item: item[1].time_ms, reverse=True)
 
 
 class _ChangeFinder:
@@ -100,44 +85,67 @@ class _ChangeFinder:
         self._get_dataset = cache(partial(get_dataset, view))
         self._get_member = cache(partial(get_member, view))
 
-    def iter_versions(self, grant: Grant) -> Iterator[AccessChange]:
+    def list_changes(self, grant: Grant, reader: str) -> list[Notice]:
+        """Return what has happened around a grant while it was open."""
+        changes = [*self._iter_direct(grant), *self._iter_deadlines(grant)]
+        if reader != grant.consumer:
+            return [each for each in changes if each.department != reader]
+        if grant.status in ("approved", "suspended"):
+            changes += [
+                each
+                for each in (*self._iter_inherited(grant), *self._iter_versions(grant))
+                if grant.requested.time_ms <= each.time_ms <= grant.request.valid_until_ms
+            ]
+        return changes
+
+    def _iter_versions(self, grant: Grant) -> Iterator[Notice]:
         """Yield the changes to the declaration of a grant's dataset."""
-        if grant.status == "revoked":
-            return
         since_ms = max(self._now_ms - RECENT_MS, grant.requested.time_ms)
         provider = grant.request.provider
         versions = self._list_versions(provider, grant.request.dataset)
         for change in list_dataset_changes(versions, since_ms):
-            yield AccessChange(change.new.time_ms, _CHANGED, provider, dataset_change=change)
+            cause = change.new.document.hex()
+            yield Notice(change.new.time_ms, _CHANGED, cause, provider, dataset_change=change)
 
-    def iter_filters(self, grant: Grant) -> Iterator[AccessChange]:
-        """Yield the approvals that changed a grant's row filter."""
-        if grant.status != "revoked" and grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            yield from self._read_history(grant).filter_changes
-
-    def iter_direct(self, grant: Grant) -> Iterator[AccessChange]:
-        """Yield the changes to a grant, its dataset and its two parties."""
-        request, emergency = grant.request, grant.emergency
-        if grant.status == "suspended" or grant.decided.time_ms >= self._now_ms - RECENT_MS:
-            yield from self._read_history(grant).decisions
-        if grant.status == "revoked":
-            return
-        if emergency is not None and request.valid_until_ms <= self._now_ms:
-            yield AccessChange(request.valid_until_ms, _EXPIRED)
-        dataset = self._get_dataset(request.provider, request.dataset)
-        if dataset is not None and dataset.status == "withdrawn":
-            for change in self._find_cause(dataset.changed_height, request.dataset_name):
-                yield change._replace(sentence=_WITHDRAWN)
+    def _iter_direct(self, grant: Grant) -> Iterator[Notice]:
+        """Yield the changes to a grant's dataset and its two parties, before the grant ended."""
+        request, lapse_ms = grant.request, find_lapse_ms(self._view, grant) or 0
+        was_granted = grant.status in ("approved", "suspended") or not lapse_ms
+        end_ms = max(lapse_ms, request.valid_until_ms) if was_granted else lapse_ms
+        events = []
+        if (height := self._find_withdrawal_height(grant)) is not None:
+            events.append((height, request.dataset_name, _WITHDRAWN))
         for name, votes in ((request.provider, _PROVIDER_VOTES), (grant.consumer, _CONSUMER_VOTES)):
-            member = self._get_member(name)
-            if member is not None and member.changed_height >= grant.requested.height:
-                is_active = member.status == "active"
-                for change in self._find_cause(member.changed_height, name):
-                    yield change._replace(sentence=votes[member.status], is_restoring=is_active)
+            if (member := self._get_member(name)) is not None:
+                events.append((member.changed_height, name, votes[member.status]))
+        for height, target, wording in events:
+            has_ended = height > grant.decided.height and not grant.open_terms
+            if height >= grant.requested.height and not has_ended:
+                notice = self._find_cause(height, target, wording)
+                if notice is not None and notice.time_ms <= end_ms:
+                    yield notice
 
-    def iter_inherited(self, grant: Grant) -> Iterator[AccessChange]:
+    def _iter_deadlines(self, grant: Grant) -> Iterator[Notice]:
+        """Yield the lapse of a request or the expiry of an emergency, unless it ended earlier."""
+        if (lapse_ms := find_lapse_ms(self._view, grant)) is not None:
+            notice = Notice(lapse_ms, _LAPSED if grant.emergency is None else _UNCONFIRMED)
+        elif grant.emergency is not None:
+            notice = Notice(grant.request.valid_until_ms, _EXPIRED)
+        else:
+            return
+        end_ms = self._now_ms if grant.open_terms else grant.decided.time_ms
+        if notice.time_ms <= end_ms:
+            height = self._find_withdrawal_height(grant)
+            if height is None or notice.time_ms < self._view.read_block_header(height).time_ms:
+                yield notice
+
+    def _find_withdrawal_height(self, grant: Grant) -> int | None:
+        dataset = self._get_dataset(grant.request.provider, grant.request.dataset)
+        return dataset.changed_height if dataset and dataset.status == "withdrawn" else None
+
+    def _iter_inherited(self, grant: Grant) -> Iterator[Notice]:
         """Yield the changes to the grants from which a grant's dataset is derived."""
-        pending, seen = [] if grant.status == "revoked" else [grant], set[bytes]()
+        pending, seen = [grant], set[bytes]()
         while pending:
             request = pending.pop().request
             dataset = self._get_dataset(request.provider, request.dataset)
@@ -145,17 +153,13 @@ class _ChangeFinder:
             seen |= origin_ids
             for origin in filter(None, (get_grant(self._view, each) for each in origin_ids)):
                 pending.append(origin)
-                if origin.status == "withdrawn":
-                    event = origin.decided
-                    yield AccessChange(
-                        event.time_ms, _ORIGIN_STOPPED, event.department, origin.reason
-                    )
-                elif origin.status == "approved" and origin.request.valid_until_ms <= self._now_ms:
-                    yield AccessChange(origin.request.valid_until_ms, _ORIGIN_STOPPED)
-                for change in self.iter_direct(origin):
-                    if change.sentence not in _CONSUMER_VOTES.values():  # the next grant's provider
-                        sentence = _ORIGIN_RESTORED if change.is_restoring else _ORIGIN_STOPPED
-                        yield change._replace(sentence=sentence)
+                if origin.status == "approved" and origin.request.valid_until_ms <= self._now_ms:
+                    yield Notice(origin.request.valid_until_ms, _ORIGIN_CHANGES["stops"])
+                for change in (*list_decisions(self._view, origin), *self._iter_direct(origin)):
+                    wording = _ORIGIN_CHANGES.get(change.wording.effect or "")
+                    # The origin's consumer is the next grant's provider, whose votes are reported.
+                    if wording is not None and change.wording not in _CONSUMER_VOTES.values():
+                        yield change._replace(wording=wording)
 
     def _read_versions(self, provider: str, name: str) -> list[DatasetVersion]:
         dataset = self._get_dataset(provider, name)
@@ -164,71 +168,29 @@ class _ChangeFinder:
         versions = reversed(self._view.dataset_versions(provider, name))
         return list_versions_since(versions, self._now_ms - RECENT_MS)
 
-    def _read_history(self, grant: Grant) -> _History:
-        dataset = self._get_dataset(grant.request.provider, grant.request.dataset)
-        return _read_history(self._view, grant, dataset.document if dataset else None)
 
-
-class _History(NamedTuple):
-    """The changes that a grant's own records made, at any time."""
-
-    decisions: tuple[AccessChange, ...]
-    filter_changes: tuple[AccessChange, ...]
-
-
-@cache_for_scans(
-    HISTORY_ITEMS_MAX,
-    size_of=lambda history: 1 + sum(map(len, history)),
-    key=lambda _, grant, document: (grant.events, grant.decided, document),
-)
-def _read_history(view: LedgerView, grant: Grant, _document: bytes | None) -> _History:
-    """Read a grant's records. They are cached under the hash of their list, so never stale.
-
-    Args:
-        _document: The hash of the dataset's description, by which row filters are compared.
-    """
-
-    def read_time_ms(record: StoredRecord) -> int:
-        return view.read_block_header(record.height).time_ms
-
-    decisions = tuple(
-        AccessChange(
-            read_time_ms(record),
-            _DECISIONS[action],
-            record.header.department,
-            get_comment(record),
-            is_restoring=action == "resume",
-        )
-        for record in iter_history(view, grant)
-        if (action := get_action(record)) in _DECISIONS
-    )
-    filter_changes = tuple(
-        AccessChange(read_time_ms(record), _FILTER_CHANGED, record.header.department)
-        for record in iter_row_filter_changes(view, grant)
-    )
-    return _History(decisions, filter_changes)
-
-
-def _find_cause(view: LedgerView, since_ms: int, height: int, target: str) -> list[AccessChange]:
-    """Find the record in a recent block that withdrew a dataset or decided a vote on a member.
+def _find_cause(
+    view: LedgerView, since_ms: int, height: int, target: str, wording: Wording
+) -> Notice | None:
+    """Find the record in a block that withdrew a dataset or decided a vote on a member.
 
     Returns:
-        One change without a sentence, or none if the block is older than `since_ms`.
+        Its notice, or None if the block is older than `since_ms`.
     """
     block = view.find_block(height)
     if block is None or block.header.time_ms < since_ms:
-        return []
-    time_ms = block.header.time_ms
+        return None
     kinds = ("dataset.withdraw", "consortium.propose", "consortium.ballot")
     for record in view.iter_records(block.record_leaves, kinds=kinds):
         author, body = record.header.department, record.body
+        build_notice = partial(Notice, block.header.time_ms, wording, record.record_id.hex())
         if isinstance(body, DatasetWithdraw) and f"{author}/{body.name}" == target:
-            return [AccessChange(time_ms, "", author, body.reason)]
+            return build_notice(author, body.reason)
         proposal = get_proposal(view, getattr(body, "proposal_id", record.record_id))
         if (
             proposal is not None
             and (proposal.status, proposal.decided_height) == ("decided", height)
             and getattr(proposal.action, "department", None) == target
         ):
-            return [AccessChange(time_ms, "", proposal.proposer, proposal.reason)]
-    return []
+            return build_notice(proposal.proposer, proposal.reason)
+    return None

@@ -7,16 +7,17 @@ from anyio.from_thread import run_sync
 
 from common.terms.rules_versions import list_benefits
 from contracts.consortium import find_available_rules, get_active_departments, get_setting
-from contracts.governance import get_open_proposals
 from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from contracts.membership import UpgradeRules
 from node.alarms import ALARMS
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import ListPage, select_page
-from node.web.console.views.access_changes import AccessChange, list_access_changes
+from node.web.console.pending_votes import list_open_proposals
+from node.web.console.views.access_changes import list_notices
 from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import find_last_message
+from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
 from node.web.console.views.grants import STATUSES, get_grant_status
 from node.web.console.views.renewals import (
     GRANT_WARNING_MS,
@@ -30,9 +31,10 @@ SHOWN_MAX = 50
 
 
 class InboxItem(NamedTuple):
-    """A grant that awaits an action, with the latest entry of its history."""
+    """A grant that awaits an action, with its `get_grant_status` and latest message."""
 
     grant: Grant
+    status: str
     awaited: NextAction
     last_message: StoredRecord | None
 
@@ -45,23 +47,15 @@ def _show_delegate_inbox(ctx: PageContext) -> PageResponse:
     """Count the proposals that await a vote, and describe the rules that nobody has proposed."""
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
-        proposals = [
-            proposal
-            for proposer in view.read_members()
-            for proposal in get_open_proposals(view, proposer, time_ms=now_ms)
-        ]
+        proposals = list_open_proposals(view, now_ms=now_ms)
         rules, available = get_setting(view, "rules"), find_available_rules(view)
         may_vote = ctx.department.name in get_active_departments(view)
-    if not may_vote:
-        proposals, available = [], None
-    if available is not None and any(each.action == UpgradeRules(available) for each in proposals):
+    is_proposed = available and any(each.action == UpgradeRules(available) for each in proposals)
+    if is_proposed or not may_vote:
         available = None
     return ctx.render(
         "inbox_delegate.html",
-        vote_count=sum(
-            all(ballot.department != ctx.department.name for ballot in each.ballots)
-            for each in proposals
-        ),
+        vote_count=ctx.count_pending_votes(),
         rules=rules,
         available=available,
         benefits=list_benefits(ctx.translator, available) if available else [],
@@ -106,8 +100,8 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
         return ctx.render(
             "inbox.html",
             has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
-            incoming=incoming_page.map(lambda item: _build_item(view, *item)),
-            outgoing=outgoing_page.map(lambda item: _build_item(view, *item)),
+            incoming=incoming_page.map(lambda item: _build_item(view, *item, now_ms)),
+            outgoing=outgoing_page.map(lambda item: _build_item(view, *item, now_ms)),
             expired=select_page(ctx, "expired", expired[::-1], SHOWN_MAX),
             expiring=select_page(ctx, "expiring", expiring, SHOWN_MAX),
             renewal_commands=commands,
@@ -117,6 +111,10 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
             describe_dataset_change=partial(
                 describe_dataset_change, ctx.department.node.view(), ctx.translator
             ),
+            list_decided_terms=partial(
+                list_decided_terms, ctx.department.node.view(), ctx.translator
+            ),
+            filter_changed=FILTER_CHANGED,
             statuses=STATUSES,
             now_ms=now_ms,
         )
@@ -124,27 +122,30 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
 
 def _is_expiring(view: LedgerView, grant: Grant, now_ms: int) -> bool:
     ends_soon = grant.request.valid_until_ms < now_ms + GRANT_WARNING_MS
-    return ends_soon and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
+    is_renewable = grant.emergency is None  # an emergency is listed with its review
+    return (
+        ends_soon
+        and is_renewable
+        and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
+    )
 
 
 def _list_changes(
     ctx: PageContext, view: LedgerView, now_ms: int
-) -> ListPage[tuple[Grant, str, AccessChange]]:
-    """Return the changes of access to show, each with its grant's status."""
-    changes = [
-        (grant, change)
-        for grant, change in list_access_changes(
-            view, ctx.open_grants, ctx.department.name, now_ms=now_ms
-        )
+) -> ListPage[tuple[Grant, str, Notice]]:
+    """Return the notices to show, each with its grant's status."""
+    notices = [
+        (grant, notice)
+        for grant, notice in list_notices(view, ctx.open_grants, ctx.department.name, now_ms=now_ms)
         if ctx.token.covers(grant.request.dataset_name)
     ]
     page = select_page(
         ctx,
         "changes",
-        changes,
+        notices,
         SHOWN_MAX,
-        # Many changes to a provider's datasets must not crowd out its revocation.
-        owner_of=lambda item: f"{item[1].department} {item[1].sentence}",
+        # A provider's many approvals or changed datasets must not crowd out its revocation.
+        owner_of=lambda item: (item[1].department, item[1].wording),
     )
     return page.map(lambda item: (item[0], get_grant_status(view, item[0], now_ms), item[1]))
 
@@ -155,8 +156,10 @@ def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
     return awaited.due_ms or 0, grant.grant_id
 
 
-def _build_item(view: LedgerView, grant: Grant, awaited: NextAction) -> InboxItem:
-    return InboxItem(grant, awaited, find_last_message(view, grant))
+def _build_item(view: LedgerView, grant: Grant, awaited: NextAction, now_ms: int) -> InboxItem:
+    return InboxItem(
+        grant, get_grant_status(view, grant, now_ms), awaited, find_last_message(view, grant)
+    )
 
 
 PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward", "delegate")),)
