@@ -48,7 +48,7 @@ from node.web.console.views.consortium import DepartmentTitles
 from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import grant_title
 from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
-from node.web.console.views.inbox import SHOWN_MAX
+from node.web.console.views.inbox import SHOWN_MAX, is_task_of
 from node.web.console.views.renewals import format_renewal_command, list_grants_to_renew
 from node.web.handlers.consortium import action_to_json, list_members
 from node.web.handlers.context import DepartmentContext
@@ -176,7 +176,7 @@ def _grant_notifications(
     awaited = get_next_action(view, grant, time_ms=now_ms)
     grant_id = grant.grant_id.hex()
     page, title = f"/console/requests/{grant_id}", grant_title(view, grant, translator)
-    if awaited is not None and own_department in awaited.departments:
+    if awaited is not None and is_task_of(view, awaited, own_department):
         # An answer restarts the approvers' deadline, which causes a new notification.
         since_ms = grant.requested.time_ms if grant.pending is None else grant.pending.clock_from_ms
         if awaited.action == "review" and grant.end_ms <= now_ms:  # so does an emergency's end

@@ -78,7 +78,7 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
             view, own_department, now_ms=now_ms, until_ms=now_ms + GRANT_WARNING_MS
         ):
             awaited = get_next_action(view, grant, time_ms=now_ms)
-            if awaited is not None and own_department in awaited.departments:
+            if awaited is not None and is_task_of(view, awaited, own_department):
                 incoming.append((grant, awaited))
             elif awaited is not None and grant.consumer == own_department:
                 outgoing.append((grant, awaited))
@@ -118,6 +118,13 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
             statuses=STATUSES,
             now_ms=now_ms,
         )
+
+
+def is_task_of(view: LedgerView, awaited: NextAction, department: str) -> bool:
+    """Return True if a department is awaited and can respond. Suspended, it can only say no."""
+    return department in awaited.departments and (
+        awaited.action != "review" or department in get_active_departments(view)
+    )
 
 
 def _is_expiring(view: LedgerView, grant: Grant, now_ms: int) -> bool:
