@@ -10,21 +10,25 @@ from urllib.parse import urlencode
 from msgspec.structs import replace
 
 from common.i18n import N_
-from common.terms.proposals import list_action_rows
+from common.terms.proposals import list_action_rows, summarize_action
 from common.terms.rows import Row
 from contracts.exchanges import Item
-from contracts.governance import Propose
+from contracts.governance import Propose, get_proposal
 from contracts.grants import Grant, GrantRequest, get_grant, intersect_approval
 from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
 from node.roles import READER_ROLES
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
-from node.web.console.seals import SealedDescriber, Source, cite_record
-from node.web.console.views.consortium import DepartmentTitles
+from node.web.console.seals import SealedDescriber, Source, cite_record, mark_unverified
+from node.web.console.views.consortium import describe_outcome, describe_proposals
 from node.web.console.views.grant_history import extract_terms, get_comment, select_history
 from node.web.console.views.signed_terms import find_requests, list_signed_terms
-from node.web.handlers.consortium import action_to_json, get_consortium
+from node.web.handlers.consortium import action_to_json
+from node.web.handlers.downloads import Download
+from node.web.handlers.exchange_follow_ups import COST_MAX, ScanBudget
+from node.web.handlers.exchange_list import ListedExchange, load_listed_exchange
+from node.web.handlers.exchange_proofs import prove_exchange
 from node.web.handlers.grant_descriptions import list_grant_terms
 from node.web.handlers.id_resolution import resolve_id
 from node.web.handlers.ledger_reads import open_snapshot
@@ -47,6 +51,9 @@ RECORDS_MAX = 25
 
 ITEMS_MAX = 25
 """Maximum number of exchanges on a record's page."""
+
+BUNDLE_ROLES = ("steward", "auditor")
+"""The roles to which the API gives any exchange's bundle."""
 
 KIND_LABELS = {
     "grant": N_("Grants"),
@@ -168,18 +175,21 @@ def _show_record(ctx: PageContext) -> PageResponse:
         serialized = describer.serialize(record)
         grants = {each: describer.find_grant(record, each) for each in record.grant_ids}
         exchanges = _list_exchanges(view, record, grants)
-        exchanges.sort(key=lambda row: row.item.exchange_id.hex() != searched_id)
+        selected = next((x for x in exchanges if x.item.exchange_id.hex() == searched_id), None)
         # The list is empty unless this record created a grant.
         history = select_history(ctx, view, record.record_id, RECORDS_MAX)
         requests = find_requests(view, record) if record.header.kind in TERMS_HEADINGS else []
         terms, signed_terms = _list_terms(ctx, view, record, requests)
         sealed = SealedDescriber(view, token, department.name, ctx.translator)
+        summary: str = sealed.mark_summary(record)
+        if record.header.kind.startswith("consortium."):  # its outcome is from the state
+            summary = mark_unverified(serialized.summary)
         return ctx.render(
             "ledger_record.html",
             record=serialized,
             content=json.dumps(serialized.body, ensure_ascii=False, indent=2),
             comment=get_comment(record),
-            summary=sealed.mark_summary(record),
+            summary=summary,
             sources=_list_sources(record_id, record, requests),
             terms=terms,
             signed_terms=signed_terms,
@@ -188,8 +198,30 @@ def _show_record(ctx: PageContext) -> PageResponse:
             grants=list(filter(None, grants.values())),
             exchanges=select_page(ctx, "exchanges", exchanges, ITEMS_MAX),
             searched_id=searched_id,
+            selected_grant=selected and selected.grant,
+            selected=selected and _load_exchange(view, record, selected),
+            offers_bundle=token.role in BUNDLE_ROLES and not token.datasets,
             history=history.map(describer.serialize),
         )
+
+
+def _load_exchange(
+    view: LedgerView, record: StoredRecord, row: ExchangeRow
+) -> ListedExchange | None:
+    budget = ScanBudget(COST_MAX)
+    return load_listed_exchange(view, record, row.item.exchange_id, row.grant.grant_id, budget)
+
+
+async def _download_bundle(ctx: PageContext) -> PageResponse:
+    """Download the evidence bundle of a receipt in a record. It has no openings."""
+    record_id, exchange_id = ctx.path_params["record_id"], ctx.path_params["exchange_id"]
+    if not all(re.fullmatch("[0-9a-f]{64}", each) for each in (record_id, exchange_id)):
+        raise Problem("not-found", "")
+    proofs = await prove_exchange(
+        ctx.department, ctx.token, "bundle", exchange_id, record_id=bytes.fromhex(record_id)
+    )
+    file_name = f"bundle-{exchange_id[:16]}.json"
+    return ctx.attach(Download(proofs.files[0].encode(), "application/json", file_name))
 
 
 def _list_sources(
@@ -205,15 +237,8 @@ def _list_terms(
     ctx: PageContext, view: LedgerView, record: StoredRecord, requests: Sequence[StoredRecord]
 ) -> tuple[list[Row], list[Row]]:
     """Describe what a record requests, approves or proposes, with and without the node's state."""
-    if isinstance(record.body, Propose):
-        action = action_to_json(record.body.action)
-        titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
-        names = DepartmentTitles((), ctx.translator)
-        label, rows = ctx._("Proposal"), list_action_rows(ctx.translator, action, None)
-        return (
-            [Row(label, titles.describe_action(action)), *rows],
-            [Row(label, names.describe_action(action)), *rows],
-        )
+    if record.header.kind.startswith("consortium."):
+        return _list_proposal_terms(ctx, view, record)
     requested = extract_terms(requests[-1].body) if requests else None
     if not isinstance(requested, GrantRequest):
         return [], []
@@ -239,6 +264,22 @@ def _list_terms(
     return rows, signed
 
 
+def _list_proposal_terms(
+    ctx: PageContext, view: LedgerView, record: StoredRecord
+) -> tuple[list[Row], list[Row]]:
+    """Describe the proposal that a record makes or decides. A ballot signs only its ID."""
+    _, signed = ctx.translator, []
+    entry = get_proposal(view, getattr(record.body, "proposal_id", record.record_id))
+    if isinstance(record.body, Propose):
+        members = {"action": action_to_json(record.body.action)}
+        signed = [Row(_("Proposal"), summarize_action(_, members)), *list_action_rows(_, members)]
+    if entry is None or entry.action != getattr(record.body, "action", entry.action):
+        return signed, signed  # the store was edited
+    proposal, summary, rows = describe_proposals(ctx, view)(entry)
+    outcome = Row(_("Status"), describe_outcome(_, proposal))
+    return [Row(_("Proposal"), summary), outcome, *rows], signed
+
+
 def _list_exchanges(
     view: LedgerView, record: StoredRecord, grants: dict[bytes, Grant | None]
 ) -> list[ExchangeRow]:
@@ -254,4 +295,5 @@ PAGES = (
     WebPage(PATH, _show_ledger, roles=READER_ROLES),
     WebPage(PATH + "/blocks/{height}", _show_block, roles=READER_ROLES),
     WebPage(PATH + "/records/{record_id}", _show_record, roles=READER_ROLES),
+    WebPage(PATH + "/records/{record_id}/bundles/{exchange_id}", _download_bundle, BUNDLE_ROLES),
 )
