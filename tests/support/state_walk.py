@@ -236,7 +236,8 @@ class Walk:
                 self.paths[state] = path
                 branches += [(path, step) for step in self.select_untried(state, steps)]
             reached = await gather_some(self._branch(dataset, *each) for each in branches)
-            level = [path for state, path in dict(reached).items() if state not in self.paths]
+            first_paths = dict(reversed(reached))  # a full approval precedes that of a part
+            level = [path for state, path in first_paths.items() if state not in self.paths]
 
     async def _inspect(self, dataset: str, path: Path) -> tuple[Path, State, list[str]]:
         grant_id = await self.create(dataset, path)
@@ -308,8 +309,9 @@ class Walk:
         try:
             response = await self.pair.consumer.consumer.exchange(request, timeout_s=60)
         except ExchangeRefused as refusal:
-            assert re.match("grant-|dataset-withdrawn|department-", refusal.code), refusal
-            return set()
+            if re.match("grant-|dataset-withdrawn|department-", refusal.code):
+                return set()
+            raise
         chunk = response.read_chunk()
         response.close()
         assert len(chunk.rows) == 1

@@ -122,8 +122,7 @@ async def under(walk: Walk, circumstance: str, dataset: str, **terms: Any) -> As
         steps = walk.select_untried(state, await walk.discover(grant_ids[0]), circumstance)
         upkeep = [step for step in steps if step.endswith(UPKEEP)]  # it leaves the state as it is
         for batch in (upkeep, [step for step in steps if step not in upkeep]):
-            assert len(batch) <= len(grant_ids), batch
-            await gather_some(map(walk.take, grant_ids, batch))
+            await gather_some(map(walk.take, grant_ids[: len(batch)], batch, strict=True))
 
 
 async def close_reviews(walk: Walk, copies: Copies) -> None:

@@ -157,7 +157,10 @@ def test_each_list_of_grants_leads_to_all_of_them(
             for name, grants in (
                 ("outgoing", requested),
                 ("expiring", expiring),
-                ("changes", revoked),
+                (
+                    "changes",
+                    [*expiring, *revoked, harness.sample_grant_id, *revoked],
+                ),  # approvals too
             ):
                 assert await read_list(visit, "/console/inbox", name) == to_hex(grants)
         declarations = [emergency(harness)] * 3

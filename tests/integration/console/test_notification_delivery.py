@@ -185,7 +185,8 @@ def test_restart_during_a_slow_reply_neither_loses_nor_repeats_the_email(
 
 
 def test_items_that_0_5_0_announced_are_not_sent_again(office: Office) -> None:
-    stored = {"operator": {}, "steward": {"first": 1}, "delegate": {}}
+    office.add("0a access 5 registry cause 0b")
+    stored = {"operator": {}, "steward": {"first": 1, "0a access 5 registry": 1}, "delegate": {}}
     (office.config.path("spool") / ANNOUNCED_FILE).write_text(json.dumps(stored))
     for _ in range(2):
         event_loop.run(office.start()())
