@@ -11,7 +11,7 @@ from support.console_client import ConsoleClient, is_confirmation
 
 
 class Offer(NamedTuple):
-    """A way to submit a form, or a button that leads to the page with the form.
+    """A way to submit a form, or a button or link to a subpage with the form.
 
     Attributes:
         name: The value of the form's option or button, or else the last segment of its URL.
@@ -37,14 +37,14 @@ def read_text(element: HtmlElement) -> str:
     return " ".join(element.text_content().split())
 
 
-def find_offers(part: HtmlElement) -> dict[str, Offer]:
-    """Return every action in a part of a page, by name."""
-    offers = list(_iter_offers(part))
+def find_offers(part: HtmlElement, path: str) -> dict[str, Offer]:
+    """Return every action in a part of the page at `path`, by name."""
+    offers = list(_iter_offers(part, path))
     assert len({each.name for each in offers}) == len(offers), offers
     return {each.name: each for each in offers}
 
 
-def _iter_offers(part: HtmlElement) -> Iterator[Offer]:
+def _iter_offers(part: HtmlElement, path: str) -> Iterator[Offer]:
     for form in part.iterfind(".//form[@method='post']"):
         url = form.get("action")
         options = form.xpath(".//input[@name='decision'] | .//button[@name]")
@@ -52,7 +52,8 @@ def _iter_offers(part: HtmlElement) -> Iterator[Offer]:
             yield Offer(each.get("value"), url, form, ((each.get("name"), each.get("value")),))
         if not options:
             yield Offer(url.rpartition("/")[2], url, form)
-    for url in part.xpath(".//a[contains(@class, 'button')][starts-with(@href, '/')]/@href"):
+    is_button = "contains(@class, 'button') and starts-with(@href, '/')"
+    for url in part.xpath(f".//a[{is_button} or starts-with(@href, '{path}/')]/@href"):
         yield Offer(url.rpartition("/")[2], str(url))
 
 

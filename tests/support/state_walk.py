@@ -147,7 +147,7 @@ class Walk:
         """Return the actions on a page. A role that may not open it has none."""
         await self.catch_up(party)
         page = await self.consoles[party, role](path)
-        return {} if page.status_code == 403 else find_offers(parse_main(page))
+        return {} if page.status_code == 403 else find_offers(parse_main(page), path)
 
     async def write(self, party: str, kind: str, body: Format, **options: Any) -> bytes:
         return await _submit(self.departments[party], kind, body, None, **options)

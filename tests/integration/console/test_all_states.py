@@ -102,9 +102,10 @@ async def check_pending_items(walk: Walk, grant_ids: list[bytes]) -> None:
     for party in PARTIES:
         demanded = (await walk.read_inbox(party))["incoming"]
         for grant_id in grant_ids:
-            page = await walk.read(party, f"/console/requests/{grant_id.hex()}")
+            path = f"/console/requests/{grant_id.hex()}"
+            page = await walk.read(party, path)
             has_choices = bool(page.xpath(".//*[@id='decide']//input[@name='decision']"))
-            counts = {1} if has_choices else {0, "refuse" in find_offers(page)}
+            counts = {1} if has_choices else {0, "refuse" in find_offers(page, path)}
             assert len(demanded[grant_id]) in counts, (party, read_text(page)[:300])
 
 
@@ -306,7 +307,7 @@ async def read_proposal(walk: Walk, proposal_id: bytes) -> Proposal:
 async def find_votes(walk: Walk, party: str, role: str, proposal_id: bytes) -> dict[str, Offer]:
     page = await walk.read(party, "/console/consortium", role)
     rows = page.xpath(f".//li[@id='p{proposal_id.hex()[:16]}']")
-    return find_offers(rows[0]) if rows else {}
+    return find_offers(rows[0], "/console/consortium") if rows else {}
 
 
 async def check_votes_offered(walk: Walk, proposal_id: bytes, suspended: str = "") -> list[str]:

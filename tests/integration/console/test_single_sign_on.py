@@ -15,9 +15,12 @@ import pytest
 from support import id_tokens
 from support.console_client import skip_minutes
 from support.id_tokens import FixedKeys
-from support.node_pair import Pair, create_grant, run
+from support.node_pair import Pair, catch_up, create_grant, run
 
+from contracts.governance import Propose
 from contracts.grants import get_grant
+from contracts.membership import ChangeSetting
+from node.admin.dev import _submit
 from node.admin.server.app import make_app
 from node.privacy.oidc.issuer_client import IssuerRefusal, IssuerUnavailable
 from node.web.console import oidc
@@ -110,7 +113,7 @@ def configure(folder: Path) -> None:
         file.write(
             f'\n[console]\npublic_url = "{NODE}"\nissuer = "{id_tokens.URL}"\n'
             f'client_id = "{id_tokens.CLIENT_ID}"\nclient_secret_file = "console.secret"\n'
-            '[roles]\nstewards = "steward"\nauditors = "auditor"\n'
+            '[roles]\nstewards = "steward"\nauditors = "auditor"\ndelegates = "delegate"\n'
         )
 
 
@@ -204,6 +207,20 @@ def test_changed_roles_apply(provider, signed_in) -> None:
         await office.browser.post("/console/role", data=form | {"role": "steward"})
         assert "Ada Example, auditor" in (await office.submit(form)).text
         assert not office.is_suspended
+
+    signed_in(scenario)
+
+
+def test_delegate_who_starts_in_another_role_is_told_of_a_vote(provider, signed_in) -> None:
+    provider.groups = ["stewards", "delegates"]
+
+    async def scenario(office: Office) -> None:
+        proposal = Propose(ChangeSetting("emergency-fields-max", 9), "as agreed")
+        await _submit(office.pair.consumer, "consortium.propose", proposal, None)
+        await catch_up(office.pair)
+        page = (await office.browser.get("/console")).text
+        notice = page.partition('id="pending-votes"')[2].partition("</p>")[0]
+        assert "1 proposal awaits your vote" in notice and "Switch to delegate" in notice
 
     signed_in(scenario)
 
