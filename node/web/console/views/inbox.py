@@ -25,6 +25,7 @@ from node.web.console.views.renewals import (
     list_grants_to_renew,
 )
 from node.web.handlers.ledger_reads import open_snapshot
+from node.web.handlers.renewals import is_ready_for_approval
 
 SHOWN_MAX = 50
 """Number of rows on one page of each list."""
@@ -99,6 +100,10 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
         outgoing_page = select_page(ctx, "outgoing", outgoing, SHOWN_MAX)
         return ctx.render(
             "inbox.html",
+            has_renewals=any(
+                is_ready_for_approval(view, grant, own_department, now_ms=now_ms)
+                for grant, _ in incoming
+            ),
             has_overdue=any(deadline_ms < now_ms for deadline_ms in deadlines),
             incoming=incoming_page.map(lambda item: _build_item(view, *item, now_ms)),
             outgoing=outgoing_page.map(lambda item: _build_item(view, *item, now_ms)),
