@@ -627,8 +627,11 @@ def _monotonic_ms() -> int:
     return time.monotonic_ns() // 1_000_000  # ledger time can stand still
 
 
-def _by_deadline(notification: Notification) -> tuple[float, str]:
-    return float("inf") if notification.due_ms is None else notification.due_ms, notification.key
+def _by_deadline(notification: Notification) -> tuple[float, bool, str]:
+    """Return the sort key. Among notices, those that stop, restore or deny access come first."""
+    due_ms, notice = notification.due_ms, notification.notice
+    is_routine = notice is not None and notice.wording.effect is None
+    return float("inf") if due_ms is None else due_ms, is_routine, notification.key
 
 
 def _stage(notification: Notification, now_ms: int) -> int:

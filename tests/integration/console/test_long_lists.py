@@ -113,7 +113,7 @@ def test_more_than_a_thousand_grants_hide_nothing_and_are_all_counted(tmp_path: 
             assert revoked.hex() in await read_section(visit, "/console/inbox", "changes")
             assert "of 1,049<" in await read_section(visit, "/console/inbox", "expiring")
         digest = await send_digest(harness.consumer)
-        assert revoked.hex() in digest and "no renewal has been requested (1,000)" in digest
+        assert revoked.hex() in digest and "no renewal has been requested (1,025)" in digest
         assert requested.hex() in await send_digest(harness.provider)
 
         async with console_session(harness.provider, "steward") as visit:
@@ -195,9 +195,8 @@ def test_many_items_of_one_kind_do_not_crowd_out_another_kind(
         monkeypatch.setattr(notifications, "list_grants_to_renew", lambda *_, **__: [])
         digest = await send_digest(harness.consumer)
         assert revoked.hex() in digest
-        assert (
-            "2 more:\n  Your grant was suspended (2)\nhttps://data.example/console/inbox" in digest
-        )
+        omitted = "7 more:\n  Your grant was suspended (2)\n  Your request was approved (5)\n"
+        assert f"{omitted}https://data.example/console/inbox" in digest
 
         declarations = [emergency(harness)] * 3  # their deadlines are earlier
         await write_all(harness, harness.consumer, "emergency.start", declarations)
