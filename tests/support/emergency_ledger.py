@@ -21,7 +21,7 @@ class EmergencyLedger:
         self.consortium = InMemoryConsortium(("health", "housing"), voter_count=1)
         self.branch = Branch(self.consortium)
         self.branch.block(dataset(self.consortium, "health", "table", subject="id_number"))
-        ordinary = grant_request(self.consortium, "housing", "health", "table")
+        ordinary = grant_request(self.consortium, "housing", "health", "table", days=365)
         self.branch.block(ordinary)
         form = CONTRACTS["grant.request"].body
         asked: GrantRequest = form.decode(bytes(ordinary.header.body))

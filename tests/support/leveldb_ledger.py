@@ -159,6 +159,7 @@ def grant_request(
     provider: str,
     name: str,
     nonce: bytes | None = None,
+    days: int = 1,
 ) -> Record:
     """Build a `grant.request` record for both fields of a dataset."""
     body = grants.GrantRequest(
@@ -170,7 +171,7 @@ def grant_request(
         legal_basis=GRANT_TERMS[2],
         legal_reference="none",
         valid_from_ms=START_MS,
-        valid_until_ms=START_MS + 86_400_000,
+        valid_until_ms=START_MS + days * 86_400_000,
         limits=Limits(),
         onward=False,
     )

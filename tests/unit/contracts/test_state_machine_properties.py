@@ -264,7 +264,11 @@ def test_no_receipt_is_accepted_after_revocation(before, after) -> None:
         own = scenario.lists.get(b"list/receipts/" + scenario.grant_ids[0], [])
         for item in own:
             assert scenario.record_ids.index(item[:32]) < place
-        assert refused[last.record_id] == "grant-revoked"
+        is_withdrawn = any(
+            (operation.verb, operation.count) == ("end", 4) and record in block.accepted
+            for operation, record in zip([*before, *after], [*early, *late], strict=True)
+        )
+        assert refused[last.record_id] == ("dataset-withdrawn" if is_withdrawn else "grant-revoked")
     else:
         assert refused[revocation.record_id] == "already-decided"
     scenario.verify()

@@ -7,7 +7,7 @@ from typing import Any
 
 from support.factories import START_MS
 
-from contracts.grants import GrantApprove
+from contracts.grants import GrantReply
 from ledger.records import Record
 from node.replication.credentials.identity import create_identity
 from node.replication.credentials.record_signer import VALID_MS, RecordSigner
@@ -55,7 +55,7 @@ def test_expired_record_is_rebuilt(tmp_path: Path) -> None:
         )
         service: Any = SimpleNamespace(name="housing", signer=author, node=ledger)
         options = WriteOptions(wait="certified", dry_run=False, key=key)
-        body = GrantApprove(bytes(32), 1)
-        written = asyncio.run(write(service, STEWARD, options, kind="grant.approve", body=body))
+        body = GrantReply(bytes(32), "no legal basis", 1)
+        written = asyncio.run(write(service, STEWARD, options, kind="grant.refuse", body=body))
         assert isinstance(written, WriteResult) and len(ledger.refused) == 1
         assert written.record_id != ledger.refused[0].record_id.hex()

@@ -32,6 +32,7 @@ def test_declarations_do_not_hide_a_verdict(tmp_path: Path) -> None:
             ledger.put("housing", "emergency.start", start)
         translator = Translator("en", None)
         ctx = Mock(translator=translator, _=translator)
+        ctx.department.usage_stats.lifetime_usage.return_value = {}
         selected = AlertFilter("", "", Mock(since_ms=0, until_ms=START_MS + DAY_MS))
         view = LedgerView(ledger.recorder.store)
         rows, _table = list_emergencies(ctx, view, selected, ledger.recorder.clock.time_ms)
