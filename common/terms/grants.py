@@ -1,5 +1,6 @@
 """The terms of a grant, and what an amendment or a partial approval changes."""
 
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
@@ -9,7 +10,7 @@ from common.terms.rows import Row, Value, compare
 from contracts.grants import Coverage, GrantRequest, classify_coverage
 from contracts.row_filters import format_row_filter
 from contracts.vocabularies import DEFAULT_TERMS, Terms
-from ledger.timestamps import format_rfc3339
+from ledger.timestamps import get_last_valid_ms
 
 LIMITS_RESET = N_("Once the amendment is approved, all limits count from zero again.")
 """Applies to every amendment, even one that changes no term."""
@@ -116,9 +117,10 @@ class GrantDescriber:
         return Value(self.language.format_term(term, self.vocabulary, text), (term, text))
 
     def _describe_time(self, time_ms: int, *, is_end: bool = False) -> Value:
-        exact = format_rfc3339(time_ms, timespec="milliseconds")
-        format_time = self.language.format_end if is_end else self.language.format_datetime
-        return Value(format_time(time_ms), exact)
+        shown_ms = get_last_valid_ms(time_ms) if is_end else time_ms
+        text = self.language.format_datetime(shown_ms)
+        precise = re.sub(r"(?<=:\d\d:\d\d)", f".{shown_ms % 1000:03}", text, count=1)
+        return Value(text, time_ms, precise=precise)
 
     def _format_users(self, terms: GrantRequest) -> str:
         _ = self.language

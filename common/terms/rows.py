@@ -16,11 +16,13 @@ class Value(NamedTuple):
     Attributes:
         exact: The value itself, which decides whether it has changed.
         items: The parts of `text`, if it is a list.
+        precise: Replaces `text` if another value looks the same. By default, `exact` is added.
     """
 
     text: str
     exact: object
     items: tuple[str, ...] = ()
+    precise: str = ""
 
 
 class Row(NamedTuple):
@@ -65,7 +67,7 @@ def _strip_invisible(text: str) -> str:
 
 def _spell_out(value: Value) -> str:
     exact = repr(value.exact).replace("  ", r" \x20")  # pages and commands collapse spaces
-    return f"{value.text} [{exact}]"
+    return value.precise or f"{value.text} [{exact}]"
 
 
 def _list_differences(_: Language, old: Value, new: Value) -> Iterator[str]:

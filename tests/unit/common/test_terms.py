@@ -175,3 +175,13 @@ def test_false_without_null_has_a_warning(condition: str, is_warned: bool) -> No
     for tag in LOCALES:
         rows = GrantDescriber(language=Language(tag), consumer="housing").list_rows(terms)
         assert ("protected in (false, null)" in rows[0].text) == is_warned
+
+
+def test_times_within_one_second_are_shown_with_milliseconds() -> None:
+    old = replace(REQUEST, valid_from_ms=1_800_000_012_045, valid_until_ms=1_900_000_000_000)
+    new = replace(old, valid_from_ms=old.valid_from_ms + 300, valid_until_ms=old.valid_until_ms - 5)
+    rows = GrantDescriber(language=ENGLISH, consumer="housing").list_rows(new, current=old)
+    assert [(row.text, *row.changes) for row in rows if row.changes] == [
+        ("2027-01-15 08:00:12.345 UTC", "Until now: 2027-01-15 08:00:12.045 UTC"),
+        ("2030-03-17 17:46:39.994 UTC", "Until now: 2030-03-17 17:46:39.999 UTC"),
+    ]
