@@ -155,6 +155,11 @@ class GrantPlanner:
         """Describe why an amendment needs a person's decision, or return None."""
         versions, is_old_period = self._comparison.versions, self._comparison.has_period
         if (pending := self._grant["pending"]) is not None:
+            if self._grant["next_action"] is None:
+                return (
+                    f"version {pending['version']} can no longer be approved. Run "
+                    f"`concordat grant retract {self._short_id}`, and apply again."
+                )
             return (
                 f"version {pending['version']} has other terms, and awaits a decision. Apply "
                 f"again afterwards, or first run `concordat grant retract {self._short_id}`."

@@ -30,7 +30,7 @@ from common.i18n import N_
 from common.terms.rows import Row
 from contracts import consortium
 from contracts.calendars import DAY_MS
-from contracts.grants import Grant, NextAction, get_next_action
+from contracts.grants import Grant, NextAction, find_lapse_refusal, get_next_action
 from contracts.text_formatting import is_printable
 from ledger.quotas import select_fairly
 from node.alarms import Alarm
@@ -49,7 +49,11 @@ from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import grant_title
 from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
 from node.web.console.views.inbox import SHOWN_MAX, is_task_of
-from node.web.console.views.renewals import format_renewal_command, list_grants_to_renew
+from node.web.console.views.renewals import (
+    AMENDMENT_LAPSED,
+    format_renewal_command,
+    list_grants_to_renew,
+)
 from node.web.handlers.consortium import action_to_json, list_members
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_department_title, list_grant_terms
@@ -157,7 +161,7 @@ def pending_notifications(
     for open_grant in grants.for_department(view, own_department, now_ms=now_ms, until_ms=0):
         yield from _grant_notifications(view, open_grant, own_department, translator, now_ms)
     for ending in list_grants_to_renew(view, grants, own_department, now_ms=now_ms):
-        if ending.pending is None or ending.request.valid_until_ms <= now_ms:
+        if get_next_action(view, ending, time_ms=now_ms) is None or ending.end_ms <= now_ms:
             yield _renewal_notification(view, ending, translator, now_ms)
     for grant, notice in list_notices(view, grants, own_department, now_ms=now_ms):
         yield _decision_notification(view, grant, notice, own_department, translator)
@@ -218,6 +222,9 @@ def _renewal_notification(
 ) -> Notification:
     grant_id, until_ms = grant.grant_id.hex(), grant.request.valid_until_ms
     has_expired = until_ms <= now_ms
+    remedy = f"{translator(RENEW)} {format_renewal_command(grant)}"
+    if grant.pending is not None:
+        remedy = translator(AMENDMENT_LAPSED) if find_lapse_refusal(grant, time_ms=now_ms) else ""
     return Notification(
         key=f"{grant_id[:32]} {'ended' if has_expired else 'ends'} {until_ms}",
         origin=grant.consumer,
@@ -226,7 +233,7 @@ def _renewal_notification(
         title=grant_title(view, grant, translator),
         due_ms=None if has_expired else until_ms,
         path=f"/console/requests/{grant_id}",
-        remedy="" if grant.pending else f"{translator(RENEW)} {format_renewal_command(grant)}",
+        remedy=remedy,
     )
 
 

@@ -18,12 +18,14 @@ import msgspec
 
 from common.i18n import N_
 from common.terms.grant_changes import classify_change
+from contracts.admission import find_admission_refusal
 from contracts.grant_lifecycle import find_sharing_refusal
 from contracts.grants import (
     Grant,
     GrantAmend,
     GrantApprove,
     find_closure_refusal,
+    find_lapse_refusal,
     find_parties_refusal,
     get_approvers,
     get_next_action,
@@ -69,7 +71,7 @@ OBSTACLES = {
     "replaced": N_("It has expired, and another grant with this description has taken its place."),
     "amendment-pending": N_("Another version awaits a decision. Wait for it, or retract it."),
     "version-changed": N_("The version that you were shown has been replaced or discarded."),
-    "lapsed": N_("The requested period ended before the request was decided."),
+    "lapsed": N_("The requested period ended before a decision. Withdraw or refuse that request."),
     "question-open": N_("The consumer has yet to answer a question."),
     "refused-before": N_("An earlier version was refused, so this one needs its own decision."),
     "new": N_("It is a new request, which needs its own decision."),
@@ -172,6 +174,7 @@ def find_request_obstacle(
         "not-approved": grant.status == "requested",
         "ended": not grant.open_terms or find_closure_refusal(view, grant) is not None,
         "suspended": grant.status == "suspended",
+        "lapsed": find_lapse_refusal(grant, time_ms=now_ms) is not None,
         "amendment-pending": grant.pending is not None,
         "not-started": grant.request.valid_from_ms > max(now_ms, grant.decided.time_ms),
     }
@@ -237,6 +240,15 @@ def find_renewal_refusal(view: LedgerView, grant: Grant) -> Refusal | None:
     return find_parties_refusal(view, grant, dataset) or find_sharing_refusal(view, grant.request)
 
 
+def find_approval_refusal(
+    view: LedgerView, grant: Grant, version: int, *, now_ms: int
+) -> Refusal | None:
+    """Return why the dataset, its origins or the parties rule out the approval of a version."""
+    body = GrantApprove(grant.grant_id, version)
+    refusal = find_admission_refusal(view, "grant.approve", body, time_ms=now_ms)
+    return refusal or find_sharing_refusal(view, grant.request)
+
+
 def is_ready_for_request(view: LedgerView, grant: Grant, department: str, *, now_ms: int) -> bool:
     """Return True if a department can include a grant in a bulk renewal."""
     obstacle = find_request_obstacle(view, grant, department, now_ms=now_ms)
@@ -247,8 +259,9 @@ def is_ready_for_approval(view: LedgerView, grant: Grant, department: str, *, no
     """Return True if a department can include a grant's pending version in a bulk approval."""
     if grant.pending is None:
         return False
-    obstacle = find_approval_obstacle(view, grant, department, grant.pending.version, now_ms=now_ms)
-    return obstacle is None and find_renewal_refusal(view, grant) is None
+    version = grant.pending.version
+    obstacle = find_approval_obstacle(view, grant, department, version, now_ms=now_ms)
+    return obstacle is None and find_approval_refusal(view, grant, version, now_ms=now_ms) is None
 
 
 async def _write_all(

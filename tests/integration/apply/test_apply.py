@@ -151,6 +151,17 @@ def test_refused_amendment_is_not_repeated(
     assert consumer.get(f"/v1/grants/{grant_id}")["pending"]["version"] == 4
 
 
+def test_lapsed_amendment_is_not_said_to_await_a_decision(
+    consumer: Steward, provider: Steward, terms: Body
+) -> None:
+    path = f"/v1/grants/{grant(consumer, provider, terms)}"
+    kept = {name: terms[name] for name in ("provider", "dataset", "purpose", "legal_basis")}
+    consumer.client.post(f"{path}/amend", kept | WIDER | {"valid_until_ms": get_time_ms() + 3_000})
+    while consumer.get(path)["next_action"] is not None:
+        time.sleep(0.1)
+    assert "can no longer be approved" in consumer.apply(terms, status=1)["note"]
+
+
 def test_blocked_grant_does_not_stop_the_others(
     consumer: Steward, provider: Steward, terms: Body
 ) -> None:

@@ -156,7 +156,13 @@ def _select(ctx: PageContext, filters: dict[str, str], *, is_approval: bool) -> 
         found = sorted(find(ctx, view, grant_filter), key=lambda each: each[0].end_ms)
         qualified, left_out = [], []
         for grant, version, reason in found:
-            refusal = None if reason else renewals.find_renewal_refusal(view, grant)
+            if reason is not None:
+                refusal = None
+            elif is_approval:
+                now_ms = grant_filter.now_ms
+                refusal = renewals.find_approval_refusal(view, grant, version, now_ms=now_ms)
+            else:
+                refusal = renewals.find_renewal_refusal(view, grant)
             if reason is None and refusal is None:
                 qualified.append((grant, version))
                 continue

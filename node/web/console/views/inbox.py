@@ -7,7 +7,13 @@ from anyio.from_thread import run_sync
 
 from common.terms.rules_versions import list_benefits
 from contracts.consortium import find_available_rules, get_active_departments, get_setting
-from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
+from contracts.grants import (
+    Grant,
+    NextAction,
+    find_grant_usability_refusal,
+    find_lapse_refusal,
+    get_next_action,
+)
 from contracts.membership import UpgradeRules
 from node.alarms import ALARMS
 from node.replication.storage.ledger_view import LedgerView, StoredRecord
@@ -20,6 +26,7 @@ from node.web.console.views.grant_history import find_last_message
 from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
 from node.web.console.views.grants import STATUSES, get_grant_status
 from node.web.console.views.renewals import (
+    AMENDMENT_LAPSED,
     GRANT_WARNING_MS,
     format_renewal_command,
     list_grants_to_renew,
@@ -110,6 +117,8 @@ def _show_steward_inbox(ctx: PageContext) -> PageResponse:
             expired=select_page(ctx, "expired", expired[::-1], SHOWN_MAX),
             expiring=select_page(ctx, "expiring", expiring, SHOWN_MAX),
             renewal_commands=commands,
+            find_lapse=partial(find_lapse_refusal, time_ms=now_ms),
+            amendment_lapsed=AMENDMENT_LAPSED,
             warnings=[check for check in checks if check.state != "ok"],
             alarms=ALARMS,
             changes=_list_changes(ctx, view, now_ms),

@@ -6,6 +6,7 @@ from functools import cache
 from itertools import takewhile
 from typing import NamedTuple
 
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, GrantRequest, find_grant_usability_refusal
 from node.replication.storage.ledger_view import LedgerView
@@ -22,6 +23,11 @@ IN_USE_MS = 100 * DAY_MS
 
 RENEWAL_DAYS_MAX = 3_650
 """The most that `concordat grant amend --days` accepts."""
+
+AMENDMENT_LAPSED = N_(
+    "The period of the amendment ended before it was decided. Another can be requested once it is "
+    "withdrawn or refused."
+)
 
 
 type _Name = tuple[str, str, str]
