@@ -27,6 +27,7 @@ import msgspec
 import structlog
 
 from common.i18n import N_
+from common.terms.proposals import summarize_action
 from common.terms.rows import Row
 from contracts import consortium
 from contracts.calendars import DAY_MS
@@ -44,7 +45,6 @@ from node.web.console.grant_cache import GrantCache
 from node.web.console.i18n import Translator
 from node.web.console.pending_votes import list_pending_votes
 from node.web.console.views.access_changes import list_notices
-from node.web.console.views.consortium import DepartmentTitles
 from node.web.console.views.dataset_changes import describe_dataset_change
 from node.web.console.views.grant_history import grant_title
 from node.web.console.views.grant_notices import FILTER_CHANGED, Notice, list_decided_terms
@@ -54,7 +54,7 @@ from node.web.console.views.renewals import (
     format_renewal_command,
     list_grants_to_renew,
 )
-from node.web.handlers.consortium import action_to_json, list_members
+from node.web.handlers.consortium import action_to_json, find_owners, get_title
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.grant_descriptions import get_department_title, list_grant_terms
 from node.web.handlers.ledger_reads import open_snapshot
@@ -153,7 +153,6 @@ def pending_notifications(
     grants: GrantCache,
     own_department: str,
     *,
-    titles: DepartmentTitles,
     translator: Translator,
     now_ms: int,
 ) -> Iterator[Notification]:
@@ -166,7 +165,9 @@ def pending_notifications(
     for grant, notice in list_notices(view, grants, own_department, now_ms=now_ms):
         yield _decision_notification(view, grant, notice, own_department, translator)
     for proposal in list_pending_votes(view, own_department, now_ms=now_ms):
-        description = titles.describe_action(action_to_json(proposal.action))
+        owners = {key: dict(owner) for key, owner in find_owners(view, proposal.action).items()}
+        members = {"action": action_to_json(proposal.action), "status": "open", "owners": owners}
+        description = summarize_action(translator, members, partial(get_title, view, translator))
         key, page = f"{proposal.proposal_id.hex()[:32]} vote", ROLE_PAGES["delegate"]
         yield Notification(
             key, proposal.proposer, "delegate", VOTE, description, proposal.expires_ms, page
@@ -478,15 +479,11 @@ class Notifier:
 
     def _pending(self, now_ms: int) -> list[Notification]:
         """Return the pending items on the ledger. Blocks."""
-        own_department = self._department.name
         with open_snapshot(self._department) as view:
-            members = list_members(view, self._department.node.tip().voters)
-            titles = DepartmentTitles(members, self._translator)
             pending = pending_notifications(
                 view,
                 self._grants,
-                own_department,
-                titles=titles,
+                self._department.name,
                 translator=self._translator,
                 now_ms=now_ms,
             )

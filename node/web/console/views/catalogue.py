@@ -224,8 +224,7 @@ def _describe_actions(
 ) -> dict[str, Any]:
     """Return what the user can do with a dataset, and why she cannot request it."""
     publisher, name = dataset.publisher, dataset.offer.name
-    is_steward = ctx.token.role == "steward" and ctx.token.covers(f"{publisher}/{name}")
-    is_open_to_user = is_steward and is_offered(view, dataset)
+    is_open_to_user = ctx.token.role == "steward" and is_offered(view, dataset)
     is_publisher = is_open_to_user and publisher == ctx.department.name
     refusals = refusal = None
     if is_open_to_user and not is_publisher:
@@ -245,10 +244,8 @@ def _describe_actions(
     }
 
 
-def _read_policy(ctx: PageContext, view: LedgerView, dataset: Dataset) -> str | None:
-    """Return the text of a dataset's policy, "" if it has none, or None if it is out of scope."""
-    if not ctx.token.covers(f"{dataset.publisher}/{dataset.offer.name}"):
-        return None
+def _read_policy(ctx: PageContext, view: LedgerView, dataset: Dataset) -> str:
+    """Return the text of a dataset's policy, or "" if it has none."""
     policy = get_policy(view, dataset.publisher, dataset.offer.name)
     if policy is None or policy.document is None:
         return ""

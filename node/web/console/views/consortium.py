@@ -1,8 +1,8 @@
 """The consortium page: members, proposals, and this department's ballots."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from anyio.to_thread import run_sync
 
@@ -14,7 +14,6 @@ from contracts.governance import Proposal, get_open_proposals, get_proposal, is_
 from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number
 from contracts.state import PROPOSALS_LIST
-from ledger.translations import to_translations
 from node.errors import LocalizedText
 from node.replication.storage.ledger_view import LedgerView
 from node.web.console.cells import CellBuilder
@@ -110,27 +109,6 @@ def describe_outcome(_: Translator, proposal: ProposalView) -> str:
     if proposal.status not in ("open", "expired"):
         day = "?" if proposal.closed_ms is None else _.format_date(proposal.closed_ms)
     return _(OUTCOMES[proposal.status], day=day)
-
-
-class DepartmentTitles:
-    """Describes actions where no view of the ledger is at hand."""
-
-    def __init__(self, departments: Sequence[MemberView], translator: Translator) -> None:
-        self._translator = translator
-        self._titles = {
-            each.department: translator.select(to_translations(each.translations), each.title)
-            for each in departments
-        }
-        self._owners = {
-            key: {"department": each.department}
-            for each in departments
-            for key in (*each.record_keys, *(node.node_id for node in each.nodes))
-        }
-
-    def describe_action(self, action: Mapping[str, Any]) -> str:
-        """Describe an open proposal's action in one sentence."""
-        proposal = {"action": action, "status": "open", "owners": self._owners}
-        return summarize_action(self._translator, proposal, lambda x: self._titles.get(x) or x)
 
 
 def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageResponse:

@@ -21,7 +21,6 @@ from node.web.handlers.grant_actions import find_dry_run_refusal
 from node.web.handlers.grant_descriptions import get_department_title
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
-from node.web.handlers.scope import check_scope
 from node.web.handlers.submit import refusal_problem, write
 
 
@@ -55,7 +54,6 @@ async def _handle_withdrawal(ctx: PageContext) -> PageResponse:
     dataset_id = f"{dataset.publisher}/{dataset.offer.name}"
     if dataset.publisher != ctx.department.name:
         raise Problem("refused", f"{dataset.publisher} publishes it", code="not-the-provider")
-    check_scope(ctx.token, dataset_id)
     problem = None
     if ctx.submitted:
         try:

@@ -31,7 +31,6 @@ from node.web.handlers.grant_warnings import list_choice_warnings
 from node.web.handlers.ledger_reads import open_snapshot
 from node.web.handlers.problems import Problem
 from node.web.handlers.schemas.sharing import WriteResult
-from node.web.handlers.scope import check_scope
 from node.web.handlers.submit import refusal_problem, write
 
 HOUR_MS = 3_600_000
@@ -42,7 +41,6 @@ HOURS_DEFAULT = 24
 
 async def _handle_emergency(ctx: PageContext) -> PageResponse:
     dataset = get_path_dataset(ctx, ctx.department.node.view())
-    check_scope(ctx.token, f"{dataset.publisher}/{dataset.offer.name}")
     problem = None
     if ctx.submitted:
         try:

@@ -155,15 +155,10 @@ def _list_changes(
     ctx: PageContext, view: LedgerView, now_ms: int
 ) -> ListPage[tuple[Grant, str, Notice]]:
     """Return the notices to show, each with its grant's status."""
-    notices = [
-        (grant, notice)
-        for grant, notice in list_notices(view, ctx.open_grants, ctx.department.name, now_ms=now_ms)
-        if ctx.token.covers(grant.request.dataset_name)
-    ]
     page = select_page(
         ctx,
         "changes",
-        notices,
+        list_notices(view, ctx.open_grants, ctx.department.name, now_ms=now_ms),
         SHOWN_MAX,
         # A provider's many approvals or changed datasets must not crowd out its revocation.
         owner_of=lambda item: (item[1].department, item[1].wording),
