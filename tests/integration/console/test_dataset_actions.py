@@ -144,5 +144,8 @@ def test_withheld_field_is_said_to_stay_readable_under_another_grant(tmp_path: P
         assert last.is_success and "warnings" not in last.json()
         page = await registry(url, stop_at_confirmation=True, decision="revoke", revoke="misuse")
         assert "The grant gives no access at present." in page.text
+        assert "has resumed it" in (await registry(url)).text
+        await registry(f"{DATASET}/withdraw", reason="closed")
+        assert "has resumed it" not in (await registry(url)).text
 
     run(tmp_path, scenario)
