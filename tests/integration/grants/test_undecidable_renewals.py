@@ -75,5 +75,9 @@ def test_renewal_is_not_offered_while_the_origin_is_suspended(tmp_path: Path) ->
             page = (await visit(path)).text
             assert checkbox not in page and "origin-grant-invalid" in page
             assert path not in (await visit("/console/inbox")).text
+        async with console_session(registry, "steward") as visit:
+            assert "Current terms still apply" not in (await visit("/console/inbox")).text
+            page = (await visit(f"/console/requests/{grant_id.hex()}")).text
+            assert "Approved, but not usable now" in page
 
     run(tmp_path, scenario)

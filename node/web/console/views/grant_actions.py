@@ -21,7 +21,6 @@ from contracts.grants import (
     Grant,
     GrantApprove,
     GrantRequest,
-    find_grant_refusal,
     find_grant_usability_refusal,
     get_next_action,
     intersect_approval,
@@ -275,8 +274,4 @@ def _find_obstacle(view: View, grant: Grant, now_ms: int) -> Refusal | None:
     """Return what keeps an approved grant from giving access, apart from suspensions."""
     if grant.status not in ("approved", "suspended"):
         return None
-    resumed = replace(grant, status="approved")
-    refusal = find_grant_refusal(view, resumed, time_ms=now_ms)
-    if refusal is None or refusal.code == "outside-hours":
-        return find_grant_usability_refusal(view, resumed, time_ms=now_ms)
-    return refusal
+    return find_grant_usability_refusal(view, replace(grant, status="approved"), time_ms=now_ms)
