@@ -294,6 +294,11 @@ class Dataset(Format, frozen=True):
         return self.offer.classification in PERSONAL_CLASSIFICATIONS
 
     @property
+    def is_about_people(self) -> bool:
+        """Whether the dataset is classified as personal or, whatever its class, names persons."""
+        return self.is_personal or self.subject_field is not None
+
+    @property
     def is_access_log(self) -> bool:
         """Whether this is the built-in dataset that serves My data."""
         return self.offer.name == ACCESS_LOG_DATASET

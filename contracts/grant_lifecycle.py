@@ -698,7 +698,8 @@ def find_sharing_refusal(view: View, body: GrantRequest) -> Refusal | None:
     dataset = get_dataset(view, body.provider, body.dataset)
     assert dataset is not None, "datasets are never deleted"
     if dataset.offer.sharing == "closed":
-        return Refusal("not-shared", f"{body.provider}/{body.dataset}")
+        code = "dataset-withdrawn" if dataset.status == "withdrawn" else "not-shared"
+        return Refusal(code, f"{body.provider}/{body.dataset}")
     return find_legal_basis_refusal(view, body, dataset)
 
 

@@ -31,6 +31,11 @@ class Refusal:
 
 _RESEND = "Rebuild the record and sign it again."
 
+_RENEW = (
+    "Ask for a renewal of the grant: `concordat grant amend`. An emergency cannot be renewed, so "
+    "request a grant or declare another."
+)
+
 REFUSALS: dict[str, ErrorCode] = {
     "malformed-record": Failure("The record is malformed or not canonically encoded.", _RESEND),
     "wrong-ledger": Failure(
@@ -400,9 +405,7 @@ REFUSALS: dict[str, ErrorCode] = {
     "grant-not-started": Denied(
         "The grant's validity period has not started.", "Try again once it has started."
     ),
-    "grant-expired": Denied(
-        "The grant has expired.", "Ask for a renewal of the grant: `concordat grant amend`."
-    ),
+    "grant-expired": Denied("The grant has expired.", _RENEW),
     "outside-hours": Denied(
         "The grant does not allow exchanges at this time of day.",
         "Try again during the grant's hours.",
@@ -419,10 +422,7 @@ REFUSALS: dict[str, ErrorCode] = {
         "The purpose is not that of the grant, which no amendment can change.",
         "Use the grant's purpose, or request a new grant for the other purpose.",
     ),
-    "exchanges-exhausted": Denied(
-        "The grant's quota of exchanges is used up.",
-        "Ask for a renewal of the grant: `concordat grant amend`.",
-    ),
+    "exchanges-exhausted": Denied("The grant's quota of exchanges is used up.", _RENEW),
     "rows-exhausted": Denied(
         "The grant's row quota would be exceeded.",
         "Narrow the query, or ask for a version with a higher limit.",

@@ -152,7 +152,7 @@ class SubjectAudit:
         self._datasets = {
             f"{each.publisher}/{each.offer.name}": each
             for each in map(parse_dataset, self._scan(b"dataset/"))
-            if each.subject_field is not None or each.is_personal
+            if each.is_about_people
         }
         if dataset is not None:
             self._datasets = {dataset: self._datasets[dataset]}

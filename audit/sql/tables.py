@@ -31,7 +31,7 @@ from contracts.grants import (
     GrantApprove,
     GrantEvent,
     GrantRequest,
-    find_retirement_refusal,
+    find_closure_refusal,
     get_next_action,
     intersect_approval,
     parse_grant,
@@ -93,7 +93,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("exchanges_max", _INT, "exchange limit of the current version, 0 if unlimited"),
         ("rows_max", _INT, "row limit, 0 if unlimited"),
         ("size_bytes_max", _INT, "byte limit, 0 if unlimited"),
-        ("status", _TEXT, "current status, or ended if a party's retirement ended it"),
+        ("status", _TEXT, "current status, or ended if it lost its dataset or a party"),
         ("emergency", _BOOL, "whether it began as an emergency"),
         ("requested_ms", _INT, "time of the request"),
         ("decided_ms", _INT, "time of the last status change"),
@@ -507,7 +507,7 @@ def _terms_columns(terms: GrantRequest) -> Row:
 
 def _grant_row(state: View, grant: Grant) -> Row:
     is_open = grant.status in ("requested", "approved", "suspended")
-    has_lost_party = is_open and find_retirement_refusal(state, grant) is not None
+    is_closed = is_open and find_closure_refusal(state, grant) is not None
     request, used = grant.request, grant.used().lower_bound()
     return (
         grant.grant_id.hex(),
@@ -518,7 +518,7 @@ def _grant_row(state: View, grant: Grant) -> Row:
         request.limits.exchanges_max,
         request.limits.rows_max,
         request.limits.size_bytes_max,
-        "ended" if has_lost_party else grant.status,
+        "ended" if is_closed else grant.status,
         grant.emergency is not None,
         grant.requested.time_ms,
         grant.decided.time_ms,

@@ -20,7 +20,7 @@ from contracts.consortium import (
     get_node,
     get_serving_department,
 )
-from contracts.grants import Grant, find_grant_status_refusal, find_retirement_refusal, get_grant
+from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.state import View
 from node.errors import StatsNotReady
 from node.replication.runtime.metrics import FAILING_S
@@ -189,10 +189,7 @@ def get_status(ctx: PageContext, selection: Selection) -> Status:
         return Status((), (), unreachable, None, None, "lagging")
     grants = filter(None, (get_grant(view, bytes.fromhex(grant_id)) for grant_id in grant_ids))
     in_force = tuple(
-        each
-        for each in grants
-        if find_grant_status_refusal(each, time_ms=now_ms) is None
-        and find_retirement_refusal(view, each) is None
+        each for each in grants if find_grant_usability_refusal(view, each, time_ms=now_ms) is None
     )
     as_of_ms = counted.time_ms
     if ctx.is_halted:

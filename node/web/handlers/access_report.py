@@ -118,7 +118,7 @@ def _describe_gap(found: FoundAccesses, grant: Grant, _: Language) -> str | None
 def _iter_untagged(view: LedgerView, grant: Grant, _: Language) -> Iterator[str]:
     """Describe the exchanges under a grant that can concern a person without tagging her."""
     dataset = get_grant_dataset(view, grant)
-    if not dataset.is_personal and dataset.subject_field is None:
+    if not dataset.is_about_people:
         return
     lookups = 0 if dataset.needs_tags else grant.lookups
     copies = _("Copies of the dataset that may include you: %(count)s, last on %(time)s")
@@ -156,6 +156,8 @@ def _describe(
     recipient = get_department_title(view, grant.consumer, _)
     if serves_my_data(view, grant):
         recipient = _("%(who)s, for My data") % {"who": recipient}
+    elif grant.emergency is not None:
+        recipient = _("%(who)s, in an emergency") % {"who": recipient}
     return (
         recipient,
         access,

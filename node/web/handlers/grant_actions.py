@@ -20,6 +20,7 @@ from contracts.grants import (
     GrantReply,
     GrantRequest,
     find_closure_refusal,
+    get_next_action,
     needs_consent,
 )
 from contracts.limits import Limits
@@ -83,8 +84,11 @@ def find_action_refusals(
     }
     if (closure := find_closure_refusal(view, grant)) is not None:
         refusals["suspend"] = closure
-        # While the dataset is offered, ending a grant still frees its fields for removal.
-        if dataset is not None and not is_offered(view, dataset):
+        # Ending the grant still frees the fields of an offered dataset for removal, and lets an
+        # emergency be ruled justified before its period is over.
+        awaited = get_next_action(view, grant, time_ms=now_ms)
+        blocks_verdict = awaited is not None and now_ms < grant.end_ms
+        if dataset is not None and not is_offered(view, dataset) and not blocks_verdict:
             refusals |= dict.fromkeys(("refuse", "retract", "revoke", "withdraw"), closure)
     return refusals
 

@@ -10,7 +10,7 @@ from functools import cache, partial
 
 from common.i18n import Language
 from common.workbook import Sheet
-from contracts.grants import Grant, find_retirement_refusal
+from contracts.grants import Grant, find_closure_refusal
 from node.replication.storage.ledger_view import LedgerView
 from node.web.handlers.grant_descriptions import (
     describe_retention,
@@ -30,8 +30,8 @@ def select_activities(view: LedgerView, grants: Iterable[Grant], *, now_ms: int)
         grant
         for grant in grants
         if grant.status in ("approved", "suspended") and now_ms < grant.request.valid_until_ms
-        if find_retirement_refusal(view, grant) is None
-        if get_grant_dataset(view, grant).is_personal
+        if find_closure_refusal(view, grant) is None
+        if get_grant_dataset(view, grant).is_about_people
     )
     return sorted(
         in_force, key=lambda each: (each.request.dataset_name, each.consumer, each.grant_id)

@@ -75,7 +75,7 @@ def _iter_possible_releases(
     grant: Grant, dataset: Dataset, found: FoundAccesses, _: Language
 ) -> Iterator[str]:
     """Describe how a consumer may have received the person's data without a known access."""
-    if not dataset.is_personal and dataset.subject_field is None:
+    if not dataset.is_about_people:
         return
     if grant.exports:
         text = _("Copied the dataset, last on %(time)s.")

@@ -1,5 +1,6 @@
 """What a dataset's pages and commands promise about its grants is what then happens."""
 
+import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from html import unescape
@@ -147,5 +148,72 @@ def test_withheld_field_is_said_to_stay_readable_under_another_grant(tmp_path: P
         assert "has resumed it" in (await registry(url)).text
         await registry(f"{DATASET}/withdraw", reason="closed")
         assert "has resumed it" not in (await registry(url)).text
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_confirmation_is_shown_again_if_it_would_affect_other_grants(tmp_path: Path) -> None:
+    async def scenario(pair: node_pair.Pair, registry: ConsoleClient, desk: ConsoleClient) -> None:
+        closed: dict[str, Any] = read_form(await registry(EDIT)) | {"sharing": "closed"}
+        withdrawal = read_form(await registry(f"{DATASET}/withdraw")) | {"reason": "closed"}
+        forms = {EDIT: closed, f"{DATASET}/withdraw": withdrawal}
+        stale = {
+            url: read_form(await registry(url, stop_at_confirmation=True, **form))
+            for url, form in forms.items()
+        }
+        await node_pair.create_grant(pair)
+        await node_pair.catch_up(pair)
+        for url, form in stale.items():
+            page = await registry(url, stop_at_confirmation=True, **form | {"confirmed": "yes"})
+            assert is_confirmation(page) and "Service Desk (2)" in read_text(page)
+            assert "has changed since you last saw" in read_text(page)
+        await pair.exchange({})
+        for _ in range(2):  # a double click
+            done = await registry(url, True, **read_form(page) | {"confirmed": "yes"})
+            assert done.url.path == DATASET
+        assert await pair.refused({}) == "dataset-withdrawn"
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_no_page_presents_a_withdrawn_datasets_grants_as_in_force(tmp_path: Path) -> None:
+    async def scenario(pair: node_pair.Pair, registry: ConsoleClient, desk: ConsoleClient) -> None:
+        form: dict[str, Any] = read_form(await desk(f"{DATASET}/emergency")) | EMERGENCY
+        url = (await desk(f"{DATASET}/emergency", **form)).url.path
+        await node_pair.catch_up(pair)
+        await registry(url, **read_form(await registry(url), "confirm"))
+        await node_pair.catch_up(pair)
+        emergency_id = bytes.fromhex(url.rpartition("/")[2])
+        await node_pair.exchange_for_case(pair, "SYN-0001", case="flood", by=emergency_id)
+        await registry(EDIT, **read_form(await registry(EDIT)) | {"classification": "public"})
+        ordinary = f"/console/requests/{pair.grant_id.hex()}"
+        await registry(ordinary, decision="suspend", suspend="misuse")
+
+        async def read_claims() -> list[bool]:
+            processing = await officer("/console/data-protection/processing")
+            return [
+                "Residents" in read_text(processing),
+                "One emergency grant is" in read_text(await registry("/console/overview")),
+                "has resumed it" in read_text(await registry(ordinary)),
+            ]
+
+        async with console_session(pair.provider, "dpo", "dora") as officer:
+            path, search = "/console/data-protection", {"identifiers": "SYN-0001", "reason": "hers"}
+            report = await officer(path, **read_form(await officer(path)) | search)
+            assert "Service Desk, in an emergency" in read_text(report)
+            async with asyncio.timeout(30):
+                while await read_claims() != [True] * 3:  # the statistics follow the ledger
+                    await asyncio.sleep(0.1)
+            await registry(f"{DATASET}/withdraw", reason="closed")
+            assert await read_claims() == [False] * 3
+
+        # The rules allow this verdict only once the grant itself has ended.
+        page = await registry(url)
+        assert REFUSALS["emergency-not-ended"].remedy in read_text(page)
+        await registry(url, **read_form(page, "revoke") | {"revoke": "the register is closed"})
+        verdict = read_form(await registry(url), "justified") | {"justified": "it was a flood"}
+        assert "it was a flood" in read_text(await registry(url, **verdict))
 
     run(tmp_path, scenario)

@@ -278,6 +278,16 @@ def test_closed_dataset_allows_neither_renewals_nor_new_grants(scenario: Scenari
     assert scenario.codes(amendment(scenario)) == ["not-shared"]
 
 
+def test_approval_names_the_withdrawal_of_a_closed_dataset(scenario: Scenario) -> None:
+    from contracts.catalogue import DatasetWithdraw
+    from unit.contracts.harness import description, offer
+
+    grant_id, body = scenario.add_request(), offer(sharing="closed")
+    scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
+    scenario.accept(scenario.sign(PROVIDER, "dataset.withdraw", DatasetWithdraw(body.name, "over")))
+    assert scenario.codes(scenario.reply(PROVIDER, "approve", grant_id)) == ["dataset-withdrawn"]
+
+
 def test_ending_grant_discards_pending_version(scenario: Scenario) -> None:
     scenario.accept(amendment(scenario))
     scenario.accept(scenario.decide(PROVIDER, "revoke"))

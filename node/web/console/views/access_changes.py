@@ -113,13 +113,14 @@ class _ChangeFinder:
         was_granted = grant.status in ("approved", "suspended") or not lapse_ms
         end_ms = max(lapse_ms, request.valid_until_ms) if was_granted else lapse_ms
         events = []
-        if (height := self._find_withdrawal_height(grant)) is not None:
-            events.append((height, request.dataset_name, _WITHDRAWN))
+        if (withdrawn := self._find_withdrawal_height(grant)) is not None:
+            events.append((withdrawn, request.dataset_name, _WITHDRAWN))
         for name, votes in ((request.provider, _PROVIDER_VOTES), (grant.consumer, _CONSUMER_VOTES)):
             if (member := self._get_member(name)) is not None:
                 events.append((member.changed_height, name, votes[member.status]))
         for height, target, wording in events:
             has_ended = height > grant.decided.height and not grant.open_terms
+            has_ended |= withdrawn is not None and height > withdrawn
             if height >= grant.requested.height and not has_ended:
                 notice = self._find_cause(height, target, wording)
                 if notice is not None and notice.time_ms <= end_ms:

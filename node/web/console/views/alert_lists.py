@@ -60,7 +60,7 @@ def list_emergencies(
     counts = count_grant_requests(ctx, grants)
     for grant in grants:
         assert grant.emergency is not None, "only emergencies are listed"
-        request, review, end_ms = grant.request, grant.emergency.review, grant.end_ms
+        request, review, end_ms = grant.request, grant.emergency.review, _find_end_ms(view, grant)
         is_reviewed = review is not None and selected.overlaps(*[review.event.time_ms] * 2)
         is_current = selected.kind != "verdicts" and selected.overlaps(
             grant.requested.time_ms, end_ms
@@ -85,6 +85,14 @@ def list_emergencies(
     values = [_build_emergency_cells(ctx, cells, row) for row in rows]
     table = Table("emergencies", _("Emergencies"), headings, values)
     return rows, table
+
+
+def _find_end_ms(view: LedgerView, grant: Grant) -> int:
+    """Return when a grant ends, or when its dataset's withdrawal ended it before that."""
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    if dataset is None or dataset.status != "withdrawn":
+        return grant.end_ms
+    return min(grant.end_ms, view.find_block_time(dataset.changed_height) or grant.end_ms)
 
 
 def _build_emergency_cells(
@@ -118,8 +126,7 @@ def list_exports(ctx: PageContext, view: LedgerView, selected: AlertFilter) -> T
             continue
         request = grant.request
         dataset = get_dataset(view, request.provider, request.dataset)
-        is_personal = dataset is None or dataset.is_personal or dataset.subject_field is not None
-        if is_personal and selected.includes(
+        if (dataset is None or dataset.is_about_people) and selected.includes(
             ctx, request.dataset_name, grant.consumer, request.provider
         ):
             rows.append(

@@ -172,9 +172,10 @@ def _build_members_table(
 
 
 def _list_closed(view: LedgerView, now_ms: int) -> list[Proposal]:
-    """Return the proposals that no longer accept ballots, newest first."""
+    """Return the proposals that no longer accept ballots, the last to be decided first."""
     proposals = (get_proposal(view, each) for each in reversed(view.list_items(PROPOSALS_LIST)))
-    return [each for each in proposals if each and not is_open(each, time_ms=now_ms)]
+    closed = [each for each in proposals if each and not is_open(each, time_ms=now_ms)]
+    return sorted(closed, key=lambda each: -each.decided_height)
 
 
 def _find_obstacle(

@@ -53,7 +53,7 @@ def _show_retention(ctx: PageContext) -> PageResponse:
         grants = [
             (grant, dataset)
             for grant in {grant.grant_id: grant for grant in (*open_grants, *held)}.values()
-            if (dataset := get_grant_dataset(view, grant)).is_personal or grant.holds
+            if (dataset := get_grant_dataset(view, grant)).is_about_people or grant.holds
         ]
         grants.sort(key=lambda pair: (not pair[0].holds, _.localize(pair[1]), pair[0].consumer))
         rows = [

@@ -40,7 +40,7 @@ def list_open_grants(ctx: PageContext, view: LedgerView, dataset: Dataset) -> Op
         awaited = get_next_action(view, grant, time_ms=now_ms)
         if awaited is not None and awaited.action != "review":
             undecided.append(title)
-    return OpenGrants(granted, undecided)
+    return OpenGrants(sorted(granted), sorted(undecided))
 
 
 def find_withdrawal_refusal(ctx: PageContext, view: LedgerView, name: str) -> Refusal | None:
@@ -71,18 +71,20 @@ async def _submit(ctx: PageContext, dataset: Dataset) -> None:
     body = DatasetWithdraw(dataset.offer.name, str(ctx.form["reason"]).strip())
     if not is_retry(ctx):
         await check_record(ctx, "dataset.withdraw", body)
-    await run_sync(_confirm, ctx, dataset, body.reason)
+        await run_sync(_confirm, ctx, dataset, body.reason)
     options = get_write_options(ctx)
     await write(ctx.department, ctx.token, options, kind="dataset.withdraw", body=body)
 
 
 def _confirm(ctx: PageContext, dataset: Dataset, reason: str) -> None:
     with open_snapshot(ctx.department) as view:
+        grants = list_open_grants(ctx, view, dataset)
         require_confirmation(
             ctx,
             "confirm_dataset_withdrawal.html",
+            affects=grants,
             dataset=dataset,
-            rows=describe_withdrawal(ctx.translator, list_open_grants(ctx, view, dataset)),
+            rows=describe_withdrawal(ctx.translator, grants),
             **preview_text(view, reason),
         )
 

@@ -73,12 +73,14 @@ class OfferedActions(NamedTuple):
         others: All the rest.
         targets: By action, identifies the suspension, hold or question that it applies to.
         blocking_refusal: Why the department cannot complete the step that is awaited from it.
+        verdict_refusal: Why it can review an emergency, but not yet rule it justified.
     """
 
     decisions: list[str]
     others: list[str]
     targets: dict[str, str]
     blocking_refusal: Problem | None
+    verdict_refusal: Problem | None
 
 
 def list_actions(ctx: PageContext, view: View, grant: Grant, now_ms: int) -> OfferedActions:
@@ -95,8 +97,13 @@ def list_actions(ctx: PageContext, view: View, grant: Grant, now_ms: int) -> Off
             if refusal is not None:
                 blocking_refusal = refusal_problem(refusal)
     others = [action for action in allowed if action not in decisions]
+    too_early = refusals["justified"] if "unjustified" in decisions else None
     return OfferedActions(
-        decisions, others, _get_targets(grant, ctx.department.name), blocking_refusal
+        decisions,
+        others,
+        _get_targets(grant, ctx.department.name),
+        blocking_refusal,
+        refusal_problem(too_early) if too_early else None,
     )
 
 

@@ -260,6 +260,7 @@ def _confirm_dataset(ctx: PageContext, body: DatasetBody, dataset: Dataset | Non
     require_confirmation(
         ctx,
         "confirm_dataset.html",
+        affects=closing_rows or None,
         dataset=dataset,
         offer=body,
         rows=rows,
