@@ -719,7 +719,8 @@ def _merge_accesses(
             source = (entry.consumer, entry.provider, entry.dataset)
             purpose = (entry.purpose, entry.description)
             law = (entry.legal_basis, entry.legal_reference)
-            day = (entry.time_ms // DAY_MS, source, purpose, law, entry.mode)
+            emergency = None if access.grant.emergency is None else entry.grant_id  # is marked
+            day = (entry.time_ms // DAY_MS, source, purpose, law, entry.mode, emergency)
             if day in days:
                 days[day].count += 1
                 days[day].named_in_request &= entry.named_in_request

@@ -19,8 +19,12 @@ from support.subject_portal import TOKEN, Browsers, enable_portal, fetch_access_
 from support.usage_indexes import EVERY_SECOND, add_block, publish_index
 
 from contracts.calendars import DAY_MS
+from contracts.emergencies import EmergencyConfirm, EmergencyStart
+from contracts.grants import get_grant
+from contracts.limits import Limits
 from contracts.usage_index_proofs import PendingReceipt
 from ledger.genesis import Setting
+from node.admin.dev import _submit
 from node.privacy.access_logs import recent_accesses
 from node.privacy.usage_index.builder import IndexBuilder
 from node.privacy.usage_index.indexer import UsageIndexer
@@ -96,6 +100,28 @@ def test_folded_accesses_are_one_entry_in_both_apis(tmp_path: Path) -> None:
         subject = await my_data.authenticate_person(pair.consumer, id_token)
         person = my_data.SignedInPerson(TOKEN, id_token, subject)
         assert (await my_data.list_accesses(pair.consumer, person, 0, None)).entries == [entry]
+
+    run(tmp_path, scenario)
+
+
+def test_emergency_is_not_folded_into_ordinary_accesses(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        folded = await create_grant(pair, disclosure="folded", modes=("lookup",))
+        grant = get_grant(pair.provider.node.view(), folded)
+        assert grant is not None
+        until_ms = grant.request.valid_from_ms + DAY_MS
+        terms = replace(grant.request, limits=Limits(exchanges_max=9), valid_until_ms=until_ms)
+        start = EmergencyStart(terms, "a flood")
+        emergency = await _submit(pair.consumer, "emergency.start", start, None)
+        await _submit(pair.provider, "emergency.confirm", EmergencyConfirm(emergency), None)
+        for grant_id in (emergency, emergency, folded):
+            await exchange_for_case(pair, ADA, case="routine", by=grant_id)
+        entries = (await fetch(pair)).recent.entries
+        assert [(each.grant_id, each.count) for each in entries] == [
+            (folded.hex(), 1),
+            (emergency.hex(), 2),
+        ]
 
     run(tmp_path, scenario)
 
