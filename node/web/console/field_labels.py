@@ -46,15 +46,8 @@ def load_description(
 
 
 def list_meanings(description: Description, names: Sequence[str], language: Language) -> list[str]:
-    """Return the meanings of fields, in the dataset's order. Unknown fields keep their names.
-
-    A title in the reader's language is preferred to a meaning that has no translation.
-    """
-    if description.service is not None:
-        return [
-            get_short_label(each, language) for each in description.fields if each.name in names
-        ]
-    known = {each.name: _get_meaning(each, language) for each in description.fields}
+    """Return the meanings of fields, in the dataset's order. Unknown fields keep their names."""
+    known = {each.name: get_meaning(description, each, language) for each in description.fields}
     unknown = [name for name in names if name not in known]
     return [meaning for name, meaning in known.items() if name in names] + unknown
 
@@ -70,7 +63,13 @@ def get_short_label(field: Field, language: Language) -> str:
     )
 
 
-def _get_meaning(field: Field, language: Language) -> str:
+def get_meaning(description: Description, field: Field, language: Language) -> str:
+    """Return a field's meaning, or an operation's title.
+
+    A title in the reader's language is preferred to a meaning that has no translation.
+    """
+    if description.service is not None:
+        return get_short_label(field, language)
     return (
         language.select(field.meaning_translations, "")
         or language.select(field.translations, "")

@@ -30,7 +30,7 @@ def test_only_used_and_disclosed_grants_have_labels(tmp_path: Path) -> None:
                 query = {"grants": ",".join(each.hex() for each in ids)}
                 return await client.get("/verify/labels.json", params=query)
 
-            [labels] = (await fetch(used)).json()
+            [labels] = (await fetch(used, used)).json()
             assert [each["name"] for each in labels["fields"]] == ["id_number", "name"]
             assert (await fetch(deferred, unused, bytes(32))).json() == []
             for ids in ((), (used[:8],), (used,) * (LABELLED_GRANTS_MAX + 1)):

@@ -24,7 +24,7 @@ from contracts.usage_index import is_disclosed
 from contracts.vocabularies import get_current_terms
 from node.replication.runtime.prover import create_prover
 from node.replication.storage.ledger_view import LedgerView
-from node.web.console.field_labels import get_short_label, list_meanings, load_description
+from node.web.console.field_labels import get_meaning, get_short_label, load_description
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.web.console.static_files import STATIC_FILES
 from node.web.handlers.context import DepartmentContext
@@ -284,7 +284,7 @@ def _serve_labels(ctx: PageContext) -> PageResponse:
         detail = f"grants must be 1 to {LABELLED_GRANTS_MAX} grant IDs, separated by commas"
         raise Problem("invalid-request", detail)
     with open_snapshot(ctx.department) as view:
-        grants = (get_grant(view, bytes.fromhex(each)) for each in ids)
+        grants = (get_grant(view, bytes.fromhex(each)) for each in dict.fromkeys(ids))
         labels = [
             _label_grant(ctx, view, grant)
             for grant in grants
@@ -313,7 +313,7 @@ def _label_grant(ctx: PageContext, view: LedgerView, grant: Grant) -> dict[str, 
         {
             "name": each.name,
             "position": position,
-            "meaning": list_meanings(description, [each.name], translator)[0],
+            "meaning": get_meaning(description, each, translator),
             "label": get_short_label(each, translator),
         }
         for position, each in enumerate(description.fields)
