@@ -381,12 +381,13 @@ def get_requested_url(ctx: PageContext) -> str:
 
 
 async def render_sign_in(
-    ctx: PageContext, status: int = 401, *, is_withdrawing: bool = False
+    ctx: PageContext, status: int = 401, *, is_withdrawing: bool = False, cancelled_url: str = ""
 ) -> PageResponse:
     """Render the sign-in page, which leads back to the requested URL.
 
     Args:
         is_withdrawing: Whether the request was to withdraw a consent, which has not happened.
+        cancelled_url: Where a cancelled sign-in was to lead. The page leads there instead.
     """
     registrations = await run_in_thread(ctx, list_registrations, ctx.department)
     portal = await run_in_thread(ctx, get_portal, ctx.department.node.view())
@@ -395,6 +396,7 @@ async def render_sign_in(
         status=status,
         issuers=registrations,
         portal=portal.department,
-        next_url=get_requested_url(ctx),
+        next_url=cancelled_url or get_requested_url(ctx),
+        is_cancelled=bool(cancelled_url),
         is_withdrawing=is_withdrawing,
     )

@@ -198,6 +198,31 @@ def test_decisions_are_confirmed_again_and_never_replayed(run_visit: Callable[..
     run_visit(scenario)
 
 
+def test_cancelled_sign_in_can_be_started_again(run_visit: Callable[..., None]) -> None:
+    async def scenario(pair: Pair, visitor: Visitor) -> None:
+        async def cancel(started: httpx2.Response, error: str = "access_denied") -> httpx2.Response:
+            url = httpx2.URL(callback_url(started, ADA)).copy_remove_param("code")
+            return await visitor.open(str(url.copy_set_param("error", error)))
+
+        await visitor.open_log(CLEO)  # who leaves without signing out
+        url = f"{HOME}/sign-in?next=/my-data/contacts"
+        assert (
+            "invalid_scope" in (await cancel(await visitor.client.get(url), "invalid_scope")).text
+        )
+        page = await cancel(await visitor.client.get(url))
+        assert "You were not signed in" in page.text and CLEO not in page.text
+        assert (await visitor.sign_in(page, ADA)).url.path == f"{HOME}/contacts"
+
+        request = await visitor.open(
+            find('href="([^"]+/new[^"]+)"', await request_consent(pair, visitor))
+        )
+        page = await cancel(await visitor.submit(request, "new", decision="decline"))
+        assert "has not changed any consent" in page.text
+        assert request.url.params["grant"] in find('href="([^"]+)">Back to the request', page)
+
+    run_visit(scenario)
+
+
 def test_only_pages_of_my_data_are_returned_to(run_visit: Callable[..., None]) -> None:
     async def scenario(_: Pair, visitor: Visitor) -> None:
         async def land(url: str) -> httpx2.Response:

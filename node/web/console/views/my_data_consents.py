@@ -257,6 +257,17 @@ def render_expired_decision(ctx: PageContext) -> PageResponse:
     )
 
 
+def render_cancelled_decision(ctx: PageContext, payload: bytes) -> PageResponse:
+    """Say that a decision was not recorded, because the sign-in for it was cancelled."""
+    return ctx.render(
+        "my_data_consent_result.html",
+        status=401,
+        result="cancelled",
+        again_url=get_request_url(payload),
+        return_to=_DECISION.decode(payload).return_to,
+    )
+
+
 async def describe_decision(ctx: PageContext, tokens: TokenResponse) -> dict[str, Any]:
     """Return the variables with which `confirm_consent.html` states a decision. Raises Problem."""
     decision = _DECISION.decode(tokens.payload)

@@ -37,6 +37,7 @@ from node.web.console.subject_sessions import (
     has_valid_csrf_token,
     list_registrations,
     parse_return_url,
+    render_sign_in,
 )
 from node.web.console.subject_urls import (
     TAG,
@@ -50,6 +51,7 @@ from node.web.console.views.my_data_consents import (
     get_decision_query,
     get_request_url,
     record_decision,
+    render_cancelled_decision,
     render_expired_decision,
 )
 from node.web.handlers import my_data
@@ -91,6 +93,12 @@ async def _start_oidc(ctx: PageContext) -> PageResponse:
 async def _oidc_callback(ctx: PageContext) -> PageResponse:
     """Handle the OpenID Connect callback, and start a session."""
     sessions = get_sessions(ctx)
+    next_url, payload = pending_target(ctx.request, sessions.signer)
+    if ctx.query.get("error") == "access_denied":  # she cancelled (RFC 6749 §4.1.2.1)
+        if payload:
+            return render_cancelled_decision(ctx, payload)
+        # A redirect could open a session that the previous user has left in this browser.
+        return await render_sign_in(ctx, cancelled_url=next_url or HOME)
     client = get_client(ctx, pending_issuer(ctx.request, sessions.signer) or "unknown")
     try:
         with citizen_errors():
@@ -100,7 +108,6 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     except Problem as problem:
         if problem.code != TOO_WEAK:
             raise
-        next_url, payload = pending_target(ctx.request, sessions.signer)
         return ctx.render(
             "my_data_weak_sign_in.html",
             status=403,
