@@ -153,6 +153,7 @@ STATES = {
     "no entries, interrupted": State("limited", "cleo", (interrupt,), "cannot tell whom"),
     "no entries, expired": State("limited", "cleo", (expire,), "may have been deleted"),
     "truncated": State("truncated", changes=(truncate, add_uncovered), reason="latest 1,000"),
+    "no entries, truncated": State("truncated", "cleo", (truncate,), "latest 1,000"),
     "disputed": State("incomplete", changes=(add_dispute, truncate), reason="different result"),
     "department down": State("incomplete", changes=(take_down,), reason="did not respond"),
     "no entries, department down": State("incomplete", "cleo", (take_down,)),

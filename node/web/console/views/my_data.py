@@ -109,7 +109,6 @@ def _render_access_log(
         recent=access_log.recent,
         notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
-        awaits_first_index=awaits_first_index,
         is_incomplete=access_log.is_incomplete and not awaits_first_index,
         missing=missing,
         late=[item for item in access_log.providers if item.missing and item.index],
@@ -168,12 +167,14 @@ def list_marks(
     """Return what sets an access apart from an ordinary one, the most serious first."""
     review = None if emergency is None else emergency.review
     is_unjustified = review is not None and review.verdict == "unjustified"
+    has_failed = access.outcome == "failed" and access.consent != "missing"
     applies = {
         "violation": is_violation,
         "unjustified": is_unjustified,
         "emergency": emergency is not None and not is_unjustified,
         "refused": access.consent == "missing",
-        "failed": access.outcome == "failed" and access.consent != "missing",
+        "failed": has_failed and access.mode != "write",
+        "unanswered": has_failed and access.mode == "write",  # the change may have been made
         "reported": access.reported,
         "search": access.mode == "search",
     }
