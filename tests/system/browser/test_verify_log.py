@@ -261,5 +261,6 @@ def test_incomplete_log_is_never_green(browser: Browser, visits: dict[str, Respo
             choose(page, log, f"{reason}.json")
             expect_verdict(page, "warning" if reason else "good", f"{reason}.json")
             expect(page.locator(".verdict details")).to_contain_text(reason)
+            expect(page.locator(".verdict details")).to_contain_text("that hold the data recorded")
             assert page.locator("#result svg").count() == (not reason)
             assert "report no access" not in page.locator("#result").inner_text()

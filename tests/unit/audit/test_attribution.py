@@ -60,10 +60,14 @@ def test_every_sentence_names_its_speaker_or_is_about_the_ledger(kind: str) -> N
 
 
 def test_verify_page_names_the_speaker_wherever_a_consumer_acts() -> None:
-    page = (ROOT / "node/web/console/templates/verify_form.html").read_text(encoding="utf-8")
-    messages = re.findall(r'data-message="(?!bundle-|grant-)[\w-]+">(.*\{consumers?\}.*)', page)
-    assert messages
-    assert [text for text in messages if not re.search(r" states? that .*\{consumer", text)] == []
+    """The lines of an access log share one sentence, which `test_verify_log` expects."""
+    paths = (ROOT / "node/web/console/templates").glob("verify*.html")
+    page = "".join(path.read_text(encoding="utf-8") for path in paths)
+    messages = re.findall(r'data-message="(?!bundle-|grant-)([\w-]+)">(.*\{consumers?\}.*)', page)
+    attributed = {
+        name: bool(re.search(r" states? that .*\{consumer", text)) for name, text in messages
+    }
+    assert attributed == {"consent": True, "log-consumers": True, "line-write": False}
 
 
 def test_unacknowledged_receipt_blames_nobody_and_says_how_to_settle_it() -> None:
