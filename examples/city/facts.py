@@ -42,8 +42,10 @@ class Fact:
         return f"{self.field}={self.value!r}"
 
 
-async def read_facts(sharing: Sharing, service: Service, person: str, case: str) -> list[Fact]:
-    """Read the current values of a service's form.
+async def read_facts(
+    sharing: Sharing, service: Service, person: str, case: str, actor: str | None = None
+) -> list[Fact]:
+    """Read the current values of a service's form, for the applicant or the official `actor`.
 
     Raises:
         ConsentRequired: The person has not given a necessary consent, or has withdrawn it.
@@ -51,7 +53,10 @@ async def read_facts(sharing: Sharing, service: Service, person: str, case: str)
     """
     where = {"id_number": person}
     results = await asyncio.gather(
-        *(sharing.query(dataset, case=case, where=where) for dataset in service.datasets)
+        *(
+            sharing.query(dataset, case=case, where=where, actor=actor)
+            for dataset in service.datasets
+        )
     )
     facts = [
         Fact(field, first_row(result).get(field), dataset)

@@ -87,6 +87,7 @@ COUNTS = {"nights": (1, 14), "adults": (1, 9), "children": (0, 9)}
 
 DAYS_AHEAD_MAX = 365
 PLATE_CHARS_MAX = 12
+_PLATE = re.compile(rf"[\w ·-]{{1,{PLATE_CHARS_MAX}}}")
 
 _PHONE = re.compile(r"\+?[ (]{0,2}([0-9][ ().-]{0,3}){5,15}")
 
@@ -127,7 +128,7 @@ def evaluate_form(form: FormData, _: Translator) -> tuple[dict[str, Any], dict[s
     phone, plate, parts = typed.get("phone", ""), typed.get("plate", ""), form.getlist("parts")
     if not _PHONE.fullmatch(phone):
         errors["phone"] = _("Enter a telephone number, such as 555 0100.")
-    if len(plate) > PLATE_CHARS_MAX or not plate.isprintable():
+    if plate and not _PLATE.fullmatch(plate):
         errors["plate"] = _("Enter a number plate, such as EX 0009, or leave it empty.")
     if not parts or any(name not in PARTS for name in parts):
         errors["parts"] = _("Select at least one of the offers below.")

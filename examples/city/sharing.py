@@ -53,6 +53,7 @@ class Sharing:
         case: str,
         where: Mapping[str, Any],
         required: Collection[str] = (),
+        actor: str | None = None,
     ) -> ExchangeResult:
         """Fetch the rows that match `where`.
 
@@ -60,6 +61,7 @@ class Sharing:
             case: The case number, by which the department can look up the exchange later.
             required: Fields that the grant must include. A provider may approve fewer than were
                 requested.
+            actor: The official who will see the rows. The person's access log says that one did.
 
         Raises:
             NoGrant: The grant is missing, no longer valid, or lacks a required field.
@@ -69,7 +71,8 @@ class Sharing:
             self._grants.clear()
             raise NoGrant(f"{dataset}: {', '.join(sorted(missing))} not granted")
         with self._detect_ended_grant(dataset):
-            return await self.node.exchange(dataset, case=case, query={"where": dict(where)})
+            query = {"where": dict(where)}
+            return await self.node.exchange(dataset, case=case, query=query, actor=actor)
 
     async def call(self, service: str, path: str, **options: Any) -> httpx2.Response:
         """Call a service with `AsyncClient.call`'s options.

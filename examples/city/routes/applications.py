@@ -41,11 +41,13 @@ def get_application(request: Request, **where: str) -> dict[str, Any]:
     raise HTTPException(404)
 
 
-async def read_current_facts(request: Request, application: dict[str, Any]) -> list[Fact]:
+async def read_current_facts(
+    request: Request, application: dict[str, Any], actor: str | None = None
+) -> list[Fact]:
     """Read the applicant's data, with the application's number as the case number."""
     name = application["service"]
     sharing, service = request.app.state.sharing[name], services.SERVICES[name]
-    return await read_facts(sharing, service, application["person"], application["number"])
+    return await read_facts(sharing, service, application["person"], application["number"], actor)
 
 
 @router.get("/services/{name}")

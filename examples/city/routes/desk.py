@@ -6,6 +6,7 @@ from concordat_client import ConsentRequired
 from fastapi import APIRouter, Depends, Form, Request
 from fastapi.responses import Response
 
+from city.auth import OFFICIAL
 from city.facts import Fact, get_values, has_changed
 from city.forms import TEXT_CHARS_MAX, clean_text, redirect, reject
 from city.routes.applications import (
@@ -30,7 +31,7 @@ router = APIRouter()
 async def read_facts_for_review(request: Request, application: dict[str, Any]) -> list[Fact]:
     """Read the applicant's data, or return no facts if a consent or a grant has ended."""
     try:
-        return await read_current_facts(request, application)
+        return await read_current_facts(request, application, actor=OFFICIAL)
     except ConsentRequired, NoGrant:
         return []
 
@@ -72,7 +73,7 @@ async def decide_application(
     application, reason = get_application(request, number=number), clean_text(reason)
     if application["status"] == "pending":
         if not 0 < len(reason) <= TEXT_CHARS_MAX:
-            error = _("Give a reason of at most {count} characters.", count=TEXT_CHARS_MAX)
+            error = _("Give a reason, in at most {count} characters.", count=TEXT_CHARS_MAX)
             return reject(request, {"reason": error})
         facts = await read_facts_for_review(request, application)
         if has_changed(facts, seen) or (status == "granted" and not facts):

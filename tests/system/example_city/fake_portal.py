@@ -53,6 +53,7 @@ class FakeNode:
 
         self.grants = [build_grant(dataset) for dataset in _FIELDS]
         self.error: Exception | None = None
+        self.actors: list[str | None] = []
         self.rows = {
             "civil-affairs/residents": for_both(name="Ada", registered=True, born="2000-01-01"),
             "housing/tenancies": [{"id_number": TENANT, "rent": 500}],
@@ -66,8 +67,9 @@ class FakeNode:
             yield grant
 
     async def exchange(
-        self, dataset: str, *, case: str, query: Mapping[str, Any]
+        self, dataset: str, *, case: str, query: Mapping[str, Any], actor: str | None
     ) -> ExchangeResult:
+        self.actors.append(actor)
         if self.error:
             raise self.error
         fields, person = _FIELDS[dataset], query["where"].get("id_number")

@@ -159,6 +159,14 @@ def test_review_reaches_an_official_whose_decision_reaches_the_resident(
     assert "It is in order." in resident.get(f"/applications/{number}").text
 
 
+def test_reads_for_a_review_name_the_official(portal: FakePortal) -> None:
+    number = ask_for_review(portal, "bus-pass")
+    assert not any(portal.node.actors)
+    portal.node.actors.clear()
+    portal.sign_in(DESK).get(f"/desk/{number}")
+    assert set(portal.node.actors) == {"official"}
+
+
 def test_official_sees_which_rule_would_refuse(portal: FakePortal) -> None:
     number = ask_for_review(portal, "bus-pass")
     assert "not met: “You are 65 or older”" in portal.sign_in(DESK).get(f"/desk/{number}").text
@@ -260,7 +268,7 @@ def test_number_in_no_register_gets_no_benefit(portal: FakePortal, service: str)
         *(("adults", adults) for adults in ("0", "10", "two")),
         *(("children", children) for children in ("-1", "10")),
         *(("phone", phone) for phone in ("", "   ", "call me", "5" * 31)),
-        *(("plate", plate) for plate in ("EX\t1", "X" * 13)),
+        *(("plate", plate) for plate in ("EX\t1", "X" * 13, "<i>")),
         *(("parts", part) for part in ("", "moon")),
     ],
 )
