@@ -269,6 +269,6 @@ def test_reloaded_page_has_the_lookup_marked_as_not_yet_proven(
 
             limiter = pair.consumer.access_logs.service.portal_rate_limiter
             monkeypatch.setattr(limiter, "acquire", lambda *_: 1)
-            assert link in (await browser.get("/my-data")).text
+            assert link in html.fromstring((await browser.get("/my-data")).text).xpath("//@href")
 
     run(tmp_path, scenario)
