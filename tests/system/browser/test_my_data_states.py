@@ -52,6 +52,8 @@ HEADER_ROW_PX = 54
 LANGUAGES = ("en", "zh-Hans")
 JARGON = re.compile(r"cover|index|period|proven|ledger|UTC|\d:\d\d:\d\d", re.IGNORECASE)
 NIGHTS = 90
+COLOURS = {"failed": "stop", "violations": "stop", "complete": "seal", "unchecked": "edge"}
+"""The style sheet's colour for each status. All others are warnings, as on /verify."""
 USER_CONTENT = (
     "allocation of social housing, date of birth, number in the registry, "
     "whether the residence is current"
@@ -251,6 +253,17 @@ def open_page(browser: Browser, files: Files, *, has_script: bool = True) -> Ite
         yield page
 
 
+def has_colour(page: Page, status: str) -> bool:
+    return page.locator("#check").evaluate(
+        """(box, name) => {
+            const sample = document.body.appendChild(document.createElement("i"));
+            sample.style.color = `var(--${name})`;
+            return getComputedStyle(box).borderLeftColor === getComputedStyle(sample).color;
+        }""",
+        COLOURS.get(status, "due"),
+    )
+
+
 @pytest.mark.parametrize("language", LANGUAGES)
 @pytest.mark.parametrize("name", STATES)
 def test_first_screen_has_the_person_one_status_and_the_first_entries(
@@ -260,6 +273,7 @@ def test_first_screen_has_the_person_one_status_and_the_first_entries(
     with open_page(browser, visits[name, language], has_script=state.has_script) as page:
         status, lines = page.locator(STATUS), page.locator(".accesses > li")
         assert [each.get_attribute("id") for each in status.all()] == [state.status]
+        assert has_colour(page, state.status)
         assert not JARGON.search(status.inner_text())
         answers = lines.all()[:2] or [page.locator(".empty:visible")]
         for part in (page.locator("#searched"), status, *answers):
@@ -275,6 +289,28 @@ def test_first_screen_has_the_person_one_status_and_the_first_entries(
             assert ("report no" in page.locator("main").inner_text()) == state.may_deny
         else:
             assert find_untranslated(page, USER_CONTENT) == []
+
+
+@pytest.mark.parametrize("proof", ["blocked", "edited"])
+def test_failed_check_is_red_and_marks_every_line(
+    browser: Browser, visits: dict[tuple[str, str], Files], proof: str
+) -> None:
+    files = visits["copies", "en"]
+    [log] = (text for path, text in files.items() if "list.json" in path)
+    edited = re.sub('(?<="grant_id": ")[0-9a-f]{8}', "0" * 8, log, count=1)
+    assert edited != log
+    with open_page(browser, files) as page:
+        marks = page.locator(".accesses .tag:visible", has_text="Not verified")
+        expect(marks).to_have_count(0)
+        page.route(
+            "**/list.json*",
+            lambda route: route.abort() if proof == "blocked" else route.fulfill(body=edited),
+        )
+        page.reload()
+        expect(page.locator("#failed")).to_be_visible()
+        assert has_colour(page, "failed")
+        expect(marks).to_have_count(page.locator(".accesses > li").count())
+        assert find_accessibility_violations(page) == []
 
 
 @pytest.mark.parametrize("name", ["complete", "copies", "uncovered", "violation", "failed"])

@@ -8,9 +8,10 @@ const DAY_MS = 86_400_000;
 const status = document.getElementById("check");
 const print = document.getElementById("print");
 
-/** Shows the statuses and reasons that belong to a result of the check. */
+/** Shows the statuses, reasons and marks that belong to a result of the check. */
 function showState(state) {
-  for (const item of status.querySelectorAll("[data-state]")) item.hidden = !item.dataset.state.split(" ").includes(state);
+  for (const item of document.querySelectorAll("[data-state]")) item.hidden = !item.dataset.state.split(" ").includes(state);
+  status.className = `verdict ${status.querySelector("[role=status] > :not([hidden])").className}`;
   status.dataset.result = state;
   if (["gaps", "invalid", "unconfirmed", "unavailable"].includes(state)) {
     document.getElementById("no-accesses")?.remove();
