@@ -36,6 +36,7 @@ function groupBy(items, key) {
 class Labels {
   titles = new Map();
   fields = new Map();
+  subjectFields = new Map();
 
   /** Asks the node. Everybody's log has the same grants, so the request says nothing about the person. */
   async load(grantIds) {
@@ -46,6 +47,7 @@ class Labels {
       for (const each of await response.json()) {
         this.titles.set(each.dataset, each.title);
         for (const field of each.fields) this.fields.set(`${each.dataset} ${field.name}`, field);
+        this.subjectFields.set(each.dataset, each.fields.filter((field) => field.is_subject).map((field) => field.name));
       }
     }
   }
@@ -120,13 +122,14 @@ function describeCondition(notice, { field, operator, values }, labels) {
 
 function buildNotice(notice, grant, labels) {
   const { calls, searches, exports } = notice;
+  const selecting = [...notice.row_filter.map((each) => each.field), ...(labels.subjectFields.get(datasetName(notice)) ?? [])];
   const values = {
     consumer: title(notice.consumer),
     provider: title(notice.provider),
     dataset: labels.dataset(datasetName(notice)),
     day: exports && when(notice.exported_ms),
     purpose: formatPurpose(notice),
-    fields: commas(labels.meanings(notice)),
+    fields: commas(labels.meanings({ ...notice, fields: unique([...notice.fields, ...selecting]) })),
     rows: notice.row_filter.map((each) => describeCondition(notice, each, labels)).join(plainMessage("and")),
   };
   const copies = grant.voided ? "requested" : exports === 1 ? "one" : "other";

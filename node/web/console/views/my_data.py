@@ -61,7 +61,8 @@ class NoticeRow(NamedTuple):
     """The searches and exports under one grant.
 
     Attributes:
-        fields: Descriptions of the granted fields.
+        fields: Descriptions of the granted fields and of those that select rows, which the
+            entries list too.
         row_filter: The grant's row filter in words, or an empty string.
     """
 
@@ -202,7 +203,9 @@ def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[
     for notice in notices:
         description = descriptions[notice.provider, notice.dataset]
         labels = {field.name: get_short_label(field, translator) for field in description.fields}
-        fields = list_meanings(description, notice.fields, translator)
+        selecting = {description.subject_field, *(each.field for each in notice.row_filter)}
+        names = [*notice.fields, *(name for name in labels if name in selecting)]
+        fields = list_meanings(description, names, translator)
         row_filter = translator.format_row_filter(notice.conditions, labels)
         rows.append(NoticeRow(notice, fields, row_filter))
     return rows

@@ -276,8 +276,8 @@ def _serve_labels(ctx: PageContext) -> PageResponse:
     """Serve the words in which My data names the datasets and fields of some grants.
 
     An access log has only their names. The catalogue is not public, so the client must know each
-    grant's ID, and learns only of the fields that the grant names. Grants that no access log can
-    contain are left out.
+    grant's ID, and learns only of the fields that the grant names and of the subject field, by
+    which every grant can select rows. Grants that no access log can contain are left out.
     """
     ids = ctx.query.get("grants", "").split(",")
     if len(ids) > LABELLED_GRANTS_MAX or not all(re.fullmatch("[0-9a-f]{64}", i) for i in ids):
@@ -308,13 +308,14 @@ def _label_grant(ctx: PageContext, view: LedgerView, grant: Grant) -> dict[str, 
     description = load_description(
         view, request.provider, request.dataset, translator, with_removed=True
     )
-    named = {*grant.lifetime_terms.fields, *(each.field for each in request.row_filter)}
+    named = {*grant.lifetime_terms.revealed_fields, description.subject_field}
     fields = [
         {
             "name": each.name,
             "position": position,
             "meaning": get_meaning(description, each, translator),
             "label": get_short_label(each, translator),
+            "is_subject": each.name == description.subject_field,
         }
         for position, each in enumerate(description.fields)
         if each.name in named
