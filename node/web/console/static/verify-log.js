@@ -94,6 +94,13 @@ function describeData(rows, labels) {
   });
 }
 
+/** Says how often. One occasion can read several registers, so their counts are never added up. */
+function timesPerRegister(rows) {
+  const counts = [...groupBy(rows, datasetName).values()].map((same) => total(same, (each) => each.records.length));
+  const [registers, most] = [counts.length, Math.max(...counts)];
+  return registers === 1 ? times(most) : plainMessage(most === 1 ? "each-once" : "each-times", { registers, most: formatNumber(most) });
+}
+
 function buildLine(rows, labels) {
   const [newest] = rows;
   const folded = ({ records }) => records.length > 1 && message("line-folded", { count: formatNumber(records.length) });
@@ -101,7 +108,7 @@ function buildLine(rows, labels) {
   // Of a day's folded accesses, the facts have only the last time.
   const { records, time_ms: oldest } = rows.at(-1);
   const day = formatDay(records.length > 1 ? oldest - (oldest % DAY_MS) : oldest);
-  const since = message(day === formatDay(newest.time_ms) ? "line-one-day" : "line-since", { times: times(total(rows, (each) => each.records.length)), day });
+  const since = message(day === formatDay(newest.time_ms) ? "line-one-day" : "line-since", { times: timesPerRegister(rows), day });
   return element(
     "li",
     element("p.who", element("b", title(newest.consumer)), " ", when(newest.time_ms)),
