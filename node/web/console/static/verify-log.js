@@ -87,11 +87,12 @@ function groupAccesses(accesses) {
 
 function describeData(rows, labels) {
   const [{ mode, consumer, provider }] = rows;
-  if (mode === "write") return element("dd", message("line-write", { consumer: title(consumer), provider: title(provider) }));
-  return [...groupBy(rows, datasetName)].sort(([a], [b]) => (a < b ? -1 : 1)).map(([name, same]) => {
+  const write = mode === "write" && element("dd", message("line-write", { consumer: title(consumer), provider: title(provider) }));
+  const datasets = [...groupBy(rows, datasetName)].sort(([a], [b]) => (a < b ? -1 : 1)).map(([name, same]) => {
     const fields = commas(unique(same.flatMap((each) => labels.meanings(each))));
     return element("dd.fields", labels.dataset(name), fields && element("span.soft", message("colon"), fields));
   });
+  return [datasets, write];
 }
 
 /** Says how often. One occasion can read several registers, so their counts are never added up. */
