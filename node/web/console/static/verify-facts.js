@@ -1,6 +1,7 @@
 // Puts a verified record, receipt, grant, consent or evidence bundle into words for the /verify page.
 
 import { formatEnd, formatTime } from "./times.js";
+import { Labels, commas, formatPurpose } from "./verify-log.js";
 import { buildTable, element, formatCondition, formatNumber, label, list, message, plainMessage } from "./verify-messages.js";
 import { select, sentences, title } from "./verify-messages.js";
 
@@ -80,14 +81,24 @@ function listBundleDetails(facts) {
 /** Like `summarize`, for a consent. */
 function summarizeConsent(facts) {
   const parties = { consumer: title(facts.consumer), provider: title(facts.provider), portal: title(facts.portal) };
-  const terms = { dataset: facts.dataset, fields: list(facts.fields), purpose: explained(facts.purpose, facts.description) };
   const [given, withdrawn, deregistered] = [facts.given_ms, facts.withdrawn_ms, facts.deregistered_ms].map(formatTime);
   let status = "consent-standing";
   if (facts.withdrawn_ms !== null) status = "consent-withdrawn";
   else if (facts.deregistered_ms !== null) status = "consent-ended";
   return [
     ["consent", status, "consent-anonymous"],
-    { ...parties, ...terms, given, withdrawn, by: title(facts.withdrawn_by), deregistered, until: formatEnd(facts.valid_until_ms) },
+    { ...parties, given, withdrawn, by: title(facts.withdrawn_by), deregistered },
+  ];
+}
+
+/** Returns a consent's terms. Loading their labels would tell the node what the person agreed to. */
+function listConsentDetails(facts) {
+  const labels = new Labels();
+  return [
+    ["line-data", commas(labels.meanings(facts))],
+    ["source", labels.dataset(`${facts.provider}/${facts.dataset}`)],
+    ["why", formatPurpose(facts)],
+    ["valid-until", formatEnd(facts.valid_until_ms)],
   ];
 }
 
@@ -153,7 +164,7 @@ function listIds({ kind, facts }) {
 /** Returns what `verify-page.js` shows of a proof that is not an access log. */
 export function describeProof(result) {
   const { kind, facts } = result;
-  const rows = { bundle: listBundleDetails, grant: listGrantDetails }[kind]?.(facts) ?? [];
+  const rows = { bundle: listBundleDetails, consent: listConsentDetails, grant: listGrantDetails }[kind]?.(facts) ?? [];
   return {
     verdicts: {
       mismatch: facts.content === "does-not-match",
@@ -163,6 +174,7 @@ export function describeProof(result) {
       matches: facts.content === "matches",
       valid: true,
     },
+    reasons: kind === "consent" && element("p", message("consent-names")),
     body: [element("p.proven", sentences(...summarize(result))), buildTable(rows)],
     technical: listIds(result),
   };

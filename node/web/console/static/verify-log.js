@@ -16,11 +16,11 @@ const NESTED_QUOTES = { "“": "‘", "„": "‚", "”": "’", '"': "'" };
 const datasetName = ({ provider, dataset }) => `${provider}/${dataset}`;
 const unique = (items) => [...new Set(items)];
 const total = (items, count) => items.reduce((sum, each) => sum + count(each), 0);
-const commas = (parts) => parts.join(plainMessage("comma"));
+export const commas = (parts) => parts.join(plainMessage("comma"));
 const when = (time) => element("time", formatMinute(time));
 const times = (count) => plainMessage(count === 1 ? "once" : "times", { count: formatNumber(count) });
 const quote = (text) => plainMessage("quoted", { text: text.replace(/[“„”"]/g, (mark) => NESTED_QUOTES[mark]) });
-const formatPurpose = ({ purpose, description }) => label(purpose) + (description && plainMessage("colon") + quote(description));
+export const formatPurpose = ({ purpose, description }) => label(purpose) + (description && plainMessage("colon") + quote(description));
 
 function groupBy(items, key) {
   const groups = new Map();
@@ -33,7 +33,7 @@ function groupBy(items, key) {
 }
 
 /** The words for datasets and fields. A file has only their names, which stand in for missing words. */
-class Labels {
+export class Labels {
   titles = new Map();
   fields = new Map();
   subjectFields = new Map();

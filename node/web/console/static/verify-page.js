@@ -56,6 +56,7 @@ function describeError(error, isProof) {
     verdicts: { [verdict]: true },
     body: [buildTable([["remedy", message(remedy)], ["reason", reason], ...more])],
   });
+  if (error.code === "too-large") return describe("unchecked", "choose-smaller");
   if (error instanceof InvalidProof) return isProof ? describe("refused", "download-again") : describe("not-a-proof", "choose-another");
   if (error instanceof Unconfirmed) return describe("unconfirmed", "ask-node", ["anchor", describeBlock(error.values.anchor)]);
   return describe("unchecked", error instanceof Newer ? "use-newer" : "use-command");
@@ -105,7 +106,7 @@ async function check(file, content) {
   };
   let [text, view, isBundle] = ["", null, false];
   try {
-    if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
+    if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-large");
     text = decodeText(new Uint8Array(await file.arrayBuffer()));
     const [, kind] = text.match(/"kind": "(access-log|bundle)"/) ?? [];
     view = await describeResult(await verifyAnchored(verifiers[kind] ?? verify, text), text);

@@ -49,7 +49,7 @@ LABELLED_GRANTS_MAX = 50
 
 REASONS = {
     "truncated": N_("The file is truncated."),
-    "non-canonical-number": N_("A number is not in canonical form."),
+    "non-canonical-number": N_("A number is invalid."),
     "unsupported-value": N_("The file contains an unsupported value."),
     "too-long": N_("The data is longer than expected."),
     "wrong-fields": N_("The file does not have the expected fields."),
@@ -61,7 +61,10 @@ REASONS = {
     "unsupported-statement": N_(
         "Only proofs of records, receipts, grants and consents can be verified here."
     ),
-    "non-canonical-json": N_("The file is not in canonical form."),
+    "non-canonical-json": N_(
+        "The file’s layout differs from that of a downloaded proof. "
+        "Saving it in an editor can cause this."
+    ),
     "invalid-path": N_("A Merkle path is damaged."),
     "index-out-of-range": N_("An index is outside its Merkle tree."),
     "path-too-long": N_("A Merkle path is too long."),
