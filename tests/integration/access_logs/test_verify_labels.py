@@ -18,7 +18,7 @@ def test_only_used_and_disclosed_grants_have_labels(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         until_ms = pair.provider.node.ledger_clock.now_ms() + DAY_MS
         deferred = await create_grant(pair, disclosure="deferred", deferred_until_ms=until_ms)
-        used = await create_grant(pair, fields=("id_number", "name"))
+        used = await create_grant(pair, fields=("name",))
         unused = await create_grant(pair)
         for grant_id in (deferred, used):
             await exchange_for_case(pair, ADA, case="C-1", by=grant_id)

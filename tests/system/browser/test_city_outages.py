@@ -159,7 +159,7 @@ def test_my_data_says_who_sent_data_to_the_hotel(page: Page, town: Town) -> None
     sentence = "City Services Office sent data about you to Cloud Valley Hotel."
     while (
         not page.get_by_text(sentence).count()
-        or page.locator("#check .warning:visible, #not-in-file").count()
+        or page.locator("#check .warning:not(#limited):visible, #not-in-file").count()
     ):
         town.check_housing_eligibility("SYN-000021")  # an index is due only after a later block
         page.wait_for_timeout(5_000)  # a person may sign in only 30 times an hour

@@ -81,6 +81,15 @@ def add_recent(log: AccessLogView) -> None:
     log.recent.entries.append(newest.model_copy(update=changes))
 
 
+def add_form(log: AccessLogView) -> None:
+    """Add a form that read two registers twice, and then sent data."""
+    newest = next(each for each in log.entries if each.kind == "exchange")
+    form = {"proven": False, "description": "", "time_ms": newest.time_ms + 1}
+    write = {"mode": "write", "time_ms": newest.time_ms + 2}
+    for changes in (*[{}, {"dataset": "access-log", "fields": []}] * 2, write):
+        log.recent.entries.append(newest.model_copy(update=form | changes))
+
+
 def take_down(log: AccessLogView) -> None:
     log.providers[0].missing = explain_failure("provider-unavailable", "")
     log.providers[0].index, log.is_incomplete = None, True
@@ -146,6 +155,7 @@ STATES = {
     "complete": State("complete"),
     "recent entries": State("complete", changes=(add_recent,), reason="are not checked"),
     "nightly check": State("complete", changes=(add_nights,)),
+    "form": State("complete", changes=(add_form,)),
     "representative": State("complete", "parent"),
     "consents": State("complete", "ben"),
     "copies": State("complete", "copied", reason="at the end of the list"),
@@ -185,9 +195,13 @@ async def record_visit(client: httpx2.AsyncClient, state: State, language: str) 
         if state.is_violated:
             patch.setattr(ConsentsSection, "find_violations", lambda *_: {0: 1})
         page = await client.get("/my-data", headers={"Accept-Language": language})
+        files = {"/my-data": page.text}
+        if add_form in state.changes:
+            link = lxml.html.fromstring(page.text).xpath("//*[@class='who']//@href")[0]
+            files[link] = (await client.get(link, headers={"Accept-Language": language})).text
     [proof] = lxml.html.fromstring(page.text).xpath("//@data-list")
     paths = (proof, "/verify/genesis.json", "/verify/voters.json")
-    return {"/my-data": page.text} | {path: (await client.get(path)).text for path in paths}
+    return files | {path: (await client.get(path)).text for path in paths}
 
 
 @pytest.fixture(scope="module")
@@ -345,6 +359,20 @@ def test_nightly_check_is_one_line_and_its_exception_another(
         expect(nightly.locator("a:visible")).to_have_count(NIGHTS)
 
 
+def test_form_counts_by_register_and_its_write_names_the_service(
+    browser: Browser, visits: dict[tuple[str, str], Files]
+) -> None:
+    with open_page(browser, visits["form", "en"]) as page:
+        write, reads = page.locator(".accesses > li").all_inner_texts()[:2]
+        page.locator(".who a").first.click()
+        details = page.locator("main:has(.crumb + h1:has-text('Access details'))").inner_text()
+        assert [
+            "2 registers, each up to 2 times" in reads,
+            "Residents: " in write,
+            "is not recorded here" in details,
+        ] == [True, True, True]
+
+
 def test_only_the_entry_without_a_proof_is_marked(
     browser: Browser, visits: dict[tuple[str, str], Files]
 ) -> None:
@@ -355,4 +383,4 @@ def test_only_the_entry_without_a_proof_is_marked(
         assert marks == [1, 0, 0]
         expect(page.locator("#not-in-file")).to_be_visible()
     with open_page(browser, visits["complete", "en"]) as page:
-        expect(page.locator(".accesses .tag, #not-in-file")).to_have_count(0)
+        expect(page.locator(".accesses .tag:visible, #not-in-file")).to_have_count(0)

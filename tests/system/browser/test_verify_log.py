@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock
 
 import httpx2
 import pytest
-from support import id_tokens
+from support import consents, id_tokens
 from support.access_logs import UNTIL_MS, PatientRegister
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, exchange_for_case, run
 from support.residents import ADA
@@ -45,7 +45,7 @@ pytestmark = pytest.mark.slow
 
 LANGUAGES = ("en", "zh-Hans")
 PHONE = {"width": 390, "height": 844}
-LOG, LABELS = "/my-data/list.json", "/verify/labels.json"
+LOG, LABELS, CONSENT = "/my-data/list.json", "/verify/labels.json", "proof.json"
 GENESIS, VOTERS = "/verify/genesis.json", "/verify/voters.json"
 MARKUP = "<b>a</b> {times} “check”"
 USER_CONTENT = "date of birth, number in the registry, whether the residence is current"
@@ -60,7 +60,11 @@ async def record_visit(client: httpx2.AsyncClient, language: str) -> Responses:
     grants = ",".join(each["grant_id"] for each in log.json()["statement"]["grants"])
     urls = (f"{LABELS}?grants={grants}", "/verify", "/verify/offline", GENESIS, VOTERS)
     responses = [page, log, *[await client.get(url) for url in urls]]
-    return {each.url.path: each.raise_for_status().content for each in responses}
+    consent = await client.get(
+        unescape(re.findall(r'href="([^"]+/proof\.json[^"]+)', page.text)[0])
+    )
+    recorded = {each.url.path: each.raise_for_status().content for each in responses}
+    return recorded | {CONSENT: consent.raise_for_status().content}
 
 
 @pytest.fixture(scope="module")
@@ -70,8 +74,10 @@ def visits(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Responses]:
 
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
-        nightly = await create_grant(pair, description="nightly check")
+        nightly = await create_grant(pair, description="nightly check", fields=("name",))
         folded = await create_grant(pair, description=MARKUP, disclosure="folded")
+        consented = await create_grant(pair, legal_basis="dpv:Consent", modes=("lookup",))
+        await consents.give(pair.consumer, consented, ADA)
         await catch_up(pair)
         for query in ({"all": True}, {"where": {"name": "Ada Example"}}):
             request = DataRequest(nightly, PURPOSE, "C-0", query, None, "tester")
@@ -143,6 +149,9 @@ def test_both_pages_show_the_same_lines(
         for part in ("#searched", ".accesses > li:nth-child(2)"):
             expect(page.locator(part)).to_be_in_viewport(ratio=1)
         assert read_lines(page) == lines
+        fields = page.locator(".accesses .fields span").first.inner_text().lstrip(":： ")
+        assert fields in page.locator("#notices").inner_text()
+        assert not re.search(r"共\d+ 次", page.locator(".accesses").inner_text())
         assert find_accessibility_violations(page) == []
         assert find_phone_problems(page) + find_time_problems(page) == []
         assert language == "en" or find_untranslated(page, USER_CONTENT) == []
@@ -187,6 +196,57 @@ def test_verdict_comes_into_view_after_every_file(
         )
         page.locator("footer").dispatch_event("drop", {"dataTransfer": dropped})
         expect_verdict(page, "good", "dropped.json")
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_consent_is_in_plain_words_and_stays_in_the_browser(
+    browser: Browser, visits: dict[str, Responses], language: str
+) -> None:
+    with open_phone(browser, visits[language]) as page:
+        page.goto("/verify")
+        requests: list[str] = []
+        page.on("request", lambda request: requests.append(request.url))
+        choose(page, visits[language][CONSENT])
+        expect_verdict(page, "good")
+        text = page.locator("#result").inner_text()
+        assert "Residents" in text and not re.search("_|ledger|grant|账本", text)
+        assert not [url for url in requests if LABELS in url]
+        assert find_phone_problems(page) + find_time_problems(page) == []
+
+
+def test_reformatted_and_large_files_get_true_reasons(
+    browser: Browser, visits: dict[str, Responses], tmp_path: Path
+) -> None:
+    with (large := tmp_path / "large.json").open("wb") as file:
+        file.truncate(64 * 1024 * 1024 + 1)
+    with open_phone(browser, visits["en"]) as page:
+        page.goto("/verify")
+        choose(page, json.dumps(json.loads(visits["en"][LOG])).encode())
+        expect_verdict(page, "bad")
+        texts = [page.locator("#result").inner_text()]
+        page.locator("#file").set_input_files(large)
+        expect(page.locator("#result .file")).to_contain_text(large.name)
+        texts.append(page.locator("#result").inner_text())
+        assert ["in an editor" in texts[0], "larger than 64 MB" in texts[1]] == [True, True]
+        expect_verdict(page, "warning", large.name)
+
+
+def test_lines_count_by_register_and_name_the_service(
+    browser: Browser, visits: dict[str, Responses]
+) -> None:
+    register = PatientRegister()
+    register.publish_pupils()
+    pupils = register.add_grant(dataset="pupils", fields=("parent",), description="a form")
+    register.exchange(pupils, {"ADA": ("parent",)})
+    register.exchange(register.add_grant(description="a form"), {"ADA": ("name",)})
+    log, genesis = call_service(register, b""), register.branch.genesis
+    trust = {GENESIS: genesis.to_json(), VOTERS: Prover(genesis, register.branch).voters()}
+    with open_phone(browser, visits["en"] | trust) as page:
+        page.goto("/verify")
+        choose(page, log)
+        expect_verdict(page, "warning")
+        text = page.locator(".accesses").inner_text()
+        assert ["2 registers, each once" in text, "Persons: move" in text] == [True, True]
 
 
 def prove(register: PatientRegister, *, confirmed: bool = True) -> bytes:
