@@ -1,20 +1,21 @@
 """Derives the terms of a consent from its grant, in the same way at the portal and the provider."""
 
 from contracts.consents import ConsentTerms, get_consent_grant
-from contracts.grants import Grant
+from contracts.grants import Grant, find_closure_refusal
 from contracts.refusals import Refusal
 from ledger.codec import restrict_to_rules
 from ledger.timestamps import format_time
-from node.gateway.exchange.errors import ExchangeRefused
+from node.gateway.exchange.errors import ExchangeRefused, raise_if_refused
 from node.replication.runtime.node import Node
 
 
 def require_consent_grant(node: Node, grant_id: bytes) -> Grant:
     """Return a grant to which people can consent now, or raise ExchangeRefused."""
-    now_ms = node.ledger_clock.now_ms()
-    grant = get_consent_grant(node.executed_view(), grant_id, time_ms=now_ms)
+    view = node.executed_view()
+    grant = get_consent_grant(view, grant_id, time_ms=node.ledger_clock.now_ms())
     if isinstance(grant, Refusal):
         raise ExchangeRefused(grant.code, grant.detail)
+    raise_if_refused(find_closure_refusal(view, grant))
     return grant
 
 
