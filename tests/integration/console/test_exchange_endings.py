@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from datetime import UTC
 from pathlib import Path
 from typing import Any, get_args
+from unittest.mock import patch
 
 import pytest
 from lxml import html
@@ -62,10 +63,10 @@ def run_city(
             service.configure(folder / "registry", dataset)
 
     service: RegistryService
-    with services.registry_service() as service, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(updater, "STEP_INTERVAL_S", 0.05)
-        patch.setattr(denials, "FAILURE_INTERVAL_S", 0.1)
-        patch.setattr(acknowledger, "ACKNOWLEDGEMENT_DELAY_S", 0.05)
+    with services.registry_service() as service, pytest.MonkeyPatch.context() as patches:
+        patches.setattr(updater, "STEP_INTERVAL_S", 0.05)
+        patches.setattr(denials, "FAILURE_INTERVAL_S", 0.1)
+        patches.setattr(acknowledger, "ACKNOWLEDGEMENT_DELAY_S", 0.05)
         run(folder, publish_and_run, prepare=configure, others=("tax",), timeout_s=400, **options)
 
 
@@ -211,3 +212,24 @@ def test_service_is_failing_from_a_server_error_until_it_answers(
         assert 'errors_total{dataset="persons"} 2.0' in render_metrics(pair.provider).decode()
 
     run_city(tmp_path, scenario)
+
+
+def test_server_error_is_delivered_and_logged_even_if_its_denial_is_stuck(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(denials, "RESPONSE_WAIT_S", 5)  # more than is left of the release window
+
+    async def scenario(pair: Pair, create_application: CreateApplication) -> None:
+        app = create_application("desk")
+        await app.use_service()
+        batcher = pair.provider.provider._denials._batcher
+        with patch.object(batcher, "flush"):
+            status = await app.call(Reply({}, 503))
+        batcher.flush()
+        assert status == "503"
+        await wait_until_counted(pair)
+        assert [each.code for each in pair.items("exchange.denials")] == ["service-error"]
+        found = await pair.provider.access_logs.history.find(["SYN-0007"], dataset=None)
+        assert [each.grant_id for each in found.accesses] == [app.grant_id]
+
+    run_city(tmp_path, scenario, window_ms=4_000)

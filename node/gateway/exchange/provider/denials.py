@@ -16,6 +16,7 @@ from ledger.codec import encode_for_peer
 from ledger.quotas import FairQuota
 from node.gateway.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
 from node.gateway.exchange.provider.release_clock import ReleaseClock
+from node.gateway.exchange.provider.release_gate import ReleaseGate
 from node.gateway.exchange.task_set import TaskSet
 from node.replication.credentials.record_signer import RecordSigner
 from node.replication.replica.ports import Rejected
@@ -30,11 +31,8 @@ FAILURE_INTERVAL_S = 10.0
 It bounds how late the console of another node learns that a service is failing.
 """
 
-RESPONSE_DELAY_S = 0.01
-"""How long the denials of service responses, which wait for them, are collected for one record."""
-
 RESPONSE_WAIT_S = 1.0
-"""How long such a response waits. If the ledger takes longer, it is released before its denial."""
+"""How long a service's response waits for its denial, if its release window leaves the time."""
 
 RETRY_S = 1.0
 """Delay before a denial that the ledger could not accept is submitted again."""
@@ -81,7 +79,7 @@ class DenialRecorder:
             delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
         self._add(request.grant_id, self._build_denial(request, code), delay_s)
 
-    async def record_response(self, request: ExchangeRequest, code: str) -> None:
+    async def record_response(self, request: ExchangeRequest, code: str, gate: ReleaseGate) -> None:
         """Record one of `RESPONSE_CODES` for a certified receipt, and wait for the ledger.
 
         The denial names the exchange, so it shares its record but is not merged with others. It
@@ -90,8 +88,9 @@ class DenialRecorder:
         denial = self._build_denial(request, code)
         submitted = asyncio.Event()
         self._tasks.spawn(self._submit_response(request.grant_id, denial, submitted))
+        wait_s = min(RESPONSE_WAIT_S, self._clock.remaining_s(gate) / 2)
         with suppress(TimeoutError):
-            await asyncio.wait_for(submitted.wait(), RESPONSE_WAIT_S)
+            await asyncio.wait_for(submitted.wait(), wait_s)
 
     async def stop(self) -> None:
         """Submit the queued denials and wait for the outcome."""
@@ -120,7 +119,7 @@ class DenialRecorder:
 
     async def _submit_response(self, grant_id: bytes, denial: Denial, done: asyncio.Event) -> None:
         for _ in range(RESPONSE_ATTEMPTS_MAX):
-            result = await self._submit(grant_id, denial, delay_s=RESPONSE_DELAY_S)
+            result = await self._submit(grant_id, denial, delay_s=0)
             done.set()
             if result == "done":
                 return

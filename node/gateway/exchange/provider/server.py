@@ -465,10 +465,10 @@ class Provider:
         if adapter.has_failed:
             exchange.mark_service_error()
             metrics.source_errors.labels(source).inc()
-            await self._denials.record_response(request, SERVICE_ERROR)
+            await self._denials.record_response(request, SERVICE_ERROR, exchange.gate)
         elif adapter.mode == "write" and adapter.status == 500 and self._node.rules > 1:
             # A node of 0.5.0, which only rules 1 allow, would take this code for an outage.
-            await self._denials.record_response(request, SERVICE_REJECTED)
+            await self._denials.record_response(request, SERVICE_REJECTED, exchange.gate)
 
     async def _open_adapter(
         self, preparation: Preparation, authorized: AuthorizedRequest, held: AsyncExitStack
