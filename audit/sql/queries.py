@@ -9,7 +9,13 @@ from typing import get_args
 from audit.attribution import DISPUTE_REMEDY
 from audit.sql.derived_tables import IN_PERIOD, NEAR_PERIOD, PERIOD_OUTCOMES
 from common.error_codes import ERROR_CODES, RESPONSE_CODES, is_failure
-from common.statistics.request_counter import INTERRUPTIONS, ReceiptFacts, VoidClass, WriteClass
+from common.statistics.request_counter import (
+    CALL_MODES,
+    INTERRUPTIONS,
+    ReceiptFacts,
+    VoidClass,
+    WriteClass,
+)
 from common.statistics.usage_stats import NUMBER_MAX
 from contracts.limits import ROWS_MIN
 
@@ -85,7 +91,9 @@ _REQUESTS = f"""(
     receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
     responses AS (
       SELECT grant_id, exchange_id, arg_min(code, leaf_index) AS response_code
-      FROM {_PROVIDER_DENIALS} WHERE code IN {RESPONSE_CODES} GROUP BY ALL),
+      FROM {_PROVIDER_DENIALS}
+      SEMI JOIN (FROM receipt_lines WHERE mode IN {CALL_MODES} AND {IN_PERIOD}) USING (grant_id)
+      WHERE code IN {RESPONSE_CODES} GROUP BY ALL),
     written AS (
       SELECT grant_id, exchange_id,
              max(if(outcome = 'rejected' AND status IS NULL, 'never-sent', outcome)) AS write

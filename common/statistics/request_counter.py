@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from common.error_codes import RESPONSE_CODES, is_failure, is_provider_fault
+from common.error_codes import RESPONSE_CODES, SERVICE_ERROR, is_failure, is_provider_fault
 from common.statistics.metrics import Totals
 from common.statistics.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
@@ -31,6 +31,8 @@ INTERRUPTIONS = (
 UNKNOWN_APPLICATION = "*"
 """Stands for the application of a denial, which the ledger does not name."""
 
+CALL_MODES = ("read", "write")
+"""The modes of a service's receipts. For any other, a denial with a response code is ignored."""
 
 Unserved = Literal["denied", "failed"]
 RequestOutcome = Literal["served", "denied", "failed"]
@@ -48,6 +50,11 @@ def classify_unserved(cause: Denial | Void) -> Unserved | None:
 
 def _classify_code(code: str) -> Unserved:
     return "failed" if is_failure(code) else "denied"
+
+
+def is_possible_response(code: str, write: str | None) -> bool:
+    """Return whether a response code can describe a call, given its outcome if it is a write."""
+    return write == "unknown" or (write is None and code == SERVICE_ERROR)
 
 
 @dataclass(slots=True)
@@ -84,7 +91,7 @@ class ReceiptFacts:
         # A provider that restarts also voids what it had sent, if the acknowledgement is late.
         if self.void is not None and not self.is_acknowledged:
             return self.void
-        if self.response_code is not None:
+        if self.response_code and is_possible_response(self.response_code, self.write):
             return _classify_code(self.response_code)
         if self.write in ("unknown", "never-sent"):
             return "failed"
@@ -139,8 +146,6 @@ class _Request:
     facts: ReceiptFacts = field(default_factory=ReceiptFacts)
 
 
-_CALL_MODES = ("read", "write")
-
 ReceiptCache = MutableMapping[tuple[bytes, bytes], _Request]
 """Recent receipts by grant id and exchange id."""
 
@@ -185,7 +190,7 @@ class RequestCounter:
         if names is None:
             return
         if isinstance(line, ReceiptLine):
-            if line.mode not in _CALL_MODES:
+            if line.mode not in CALL_MODES:
                 self.counts.health.append(HealthEvent(names.dataset, time_ms, receipts=line.count))
             for request in self._cache_receipts(time_ms, line, items):
                 self._add(request.key, "served", 1)
@@ -208,13 +213,15 @@ class RequestCounter:
             if (line.grant_id, receipt.exchange_id) in self._requests:
                 continue
             key = RequestKey(time_ms // MINUTE_MS, line.grant_id, receipt.application or "")
-            request = _Request(key, time_ms, line.mode in _CALL_MODES)
+            request = _Request(key, time_ms, line.mode in CALL_MODES)
             self._requests[line.grant_id, receipt.exchange_id] = request
             yield request
 
     def _count_denial(self, time_ms: int, grant_id: bytes, dataset: str, denial: Denial) -> None:
         if denial.code in RESPONSE_CODES:
-            self._recount(self._requests.get((grant_id, denial.exchange_id)), denial)
+            request = self._requests.get((grant_id, denial.exchange_id))
+            if request is not None and request.is_call:
+                self._recount(request, denial)
         else:
             key = RequestKey(time_ms // MINUTE_MS, grant_id, UNKNOWN_APPLICATION)
             self._add(key, classify_unserved(denial), min(denial.count, NUMBER_MAX))

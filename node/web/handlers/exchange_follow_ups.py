@@ -10,7 +10,12 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from common.error_codes import RESPONSE_CODES
-from common.statistics.request_counter import ReceiptFacts, RequestOutcome
+from common.statistics.request_counter import (
+    CALL_MODES,
+    ReceiptFacts,
+    RequestOutcome,
+    is_possible_response,
+)
 from contracts.exchanges import Acknowledgement, Denial, Item, Void
 from contracts.grants import get_grant
 from contracts.writes import WriteOutcome
@@ -111,8 +116,9 @@ class FollowUpFinder:
         self, receipts: StoredRecord, exchange_ids: Collection[bytes]
     ) -> dict[bytes, FollowUps]:
         """Return the follow-ups of one record's receipts. Each call may spend the whole budget."""
-        has_writes = any(line.mode == "write" for line in receipts.body.lines)
-        if not (self._grant.acknowledged or self._grant.voided or self._grant.denied or has_writes):
+        grant = self._grant
+        modes = {line.mode for line in receipts.body.lines if line.grant_id == grant.grant_id}
+        if not (grant.acknowledged or grant.voided or grant.denied or "write" in modes):
             return dict.fromkeys(exchange_ids, FollowUps())
         start = position = receipts.leaf_index + 1
         stop = min(self._tree_size, start + FOLLOW_UP_LEAVES_MAX)
@@ -128,12 +134,13 @@ class FollowUpFinder:
         found = {}
         for exchange_id in exchange_ids:
             first = self._select(exchange_id, start)
+            write = first.get(WriteOutcome)
+            response = None if modes.isdisjoint(CALL_MODES) else first.get(Denial)
+            outcome = None if write is None else write.item.outcome
+            if response and not is_possible_response(response.item.code, outcome):
+                response = None
             found[exchange_id] = FollowUps(
-                first.get(Acknowledgement),
-                first.get(Void),
-                first.get(WriteOutcome),
-                is_complete,
-                first.get(Denial),
+                first.get(Acknowledgement), first.get(Void), write, is_complete, response
             )
         return found
 

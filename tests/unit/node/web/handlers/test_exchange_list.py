@@ -100,13 +100,7 @@ def test_list_agrees_with_the_totals_of_every_day_and_outcome(ledger: Ledger) ->
         ledger.void(ledger.own, reason)
     ledger.exchange(ledger.own)
     ledger.void(ledger.own, "grant-revoked", delivered_bytes=1)
-    ledger.exchange(ledger.own, number=2)
-    ledger.deny(
-        ledger.own, "service-error", number=1, exchange_id=ledger.received[ledger.own][-1][0]
-    )
-    ledger.acknowledge(ledger.own)
     without_statistics = ledger.statuses()
-    assert without_statistics[:2] == ["failed", "unconfirmed"]
     stats = ledger.count()
     assert ledger.statuses() == without_statistics
     for day, outcome in product(range(6), OUTCOMES):

@@ -14,14 +14,17 @@ from support.usage_ledger import UsageLedger
 
 from audit.sql.database import Database
 from audit.sql.queries import NAMED_QUERIES
-from common.error_codes import RESPONSE_CODES, SERVICE_ERROR
+from common.error_codes import RESPONSE_CODES, SERVICE_ERROR, SERVICE_REJECTED
 from common.statistics.metrics import Totals
+from common.statistics.request_counter import ReceiptFacts
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.grants import GrantApprove
+from contracts.grants import GrantApprove, get_grant
 from contracts.services import Operation
 from ledger.codec import encode
 from node.replication.replica.ports import Accepted
+from node.replication.storage.ledger_view import LedgerView
+from node.web.handlers.exchange_list import ExchangeFilter, ExchangeSearch
 from node.web.statistics.reader import Selection
 
 pytestmark = pytest.mark.slow
@@ -66,6 +69,13 @@ def count(ledger: UsageLedger, since_ms: int, until_ms: int) -> Totals:
     return totals
 
 
+def list_statuses(ledger: UsageLedger, grant_id: bytes, outcome: str = "") -> list[str]:
+    view = LedgerView(ledger.recorder.store)
+    selected = ExchangeFilter("health", get_grant(view, grant_id), outcome=outcome)
+    search = ExchangeSearch(view, ledger.count(), selected, tree_size=2**40)
+    return [each.status for each in search.read_page(10).exchanges]
+
+
 def list_faults(ledger: UsageLedger) -> list[str]:
     failing = ledger.count().failing(Selection(), (), (), 0, ledger.recorder.clock.time_ms)
     return [each.code for each in failing]
@@ -81,6 +91,26 @@ def test_error_counts_on_the_day_of_its_receipt_even_across_a_restart(ledger: Us
         ledger.deny(grant_id, SERVICE_ERROR, number=1, exchange_id=exchange_id)
         assert count(ledger, 0, midnight_ms) == Totals(failed=1)
         assert count(ledger, midnight_ms, ALL_TIME[1]) == Totals()
+    assert (
+        list_statuses(ledger, grant_id) == list_statuses(ledger, grant_id, "failed") == ["failed"]
+    )
+
+
+def test_provider_cannot_relabel_what_no_service_could_have_failed(ledger: UsageLedger) -> None:
+    [calls], lookups = ledger.grants, ledger.grant("housing")
+    ledger.received[lookups] = []
+    for grant_id, mode, code in (
+        (lookups, "lookup", SERVICE_ERROR),
+        (lookups, "lookup", SERVICE_REJECTED),
+        (calls, "read", SERVICE_REJECTED),
+    ):
+        ledger.exchange(grant_id, number=1, mode=mode)  # type: ignore[arg-type]
+        ledger.deny(grant_id, code, number=1, exchange_id=ledger.received[grant_id][-1][0])
+    assert list_statuses(ledger, lookups, "served") == ["unconfirmed"] * 2
+    assert list_statuses(ledger, calls, "served") == ["unconfirmed"]
+    assert count(ledger, *ALL_TIME) == Totals(served=3)
+    for code in RESPONSE_CODES:
+        assert ReceiptFacts(response_code=code, write="completed").outcome == "served"
 
 
 def test_denial_of_a_response_without_a_receipt_counts_nothing(ledger: UsageLedger) -> None:
