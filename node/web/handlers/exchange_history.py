@@ -85,7 +85,12 @@ async def look_up_exchanges(
         return page, None, bytes.fromhex(exchange_id)
 
     await department.vault.ready()
-    page, elsewhere, about = await in_thread(search, executor=REQUEST_POOL)
+    try:
+        page, elsewhere, about = await in_thread(search, executor=REQUEST_POOL)
+    except Problem as problem:
+        if problem.kind != "outside-scope":  # the error reveals that no case has this number
+            await log_data_access(department, token, reason, act="exchanges-shown", secret=text)
+        raise
     secret = (None if about else text, [_sensitive_values(item) for item in page.items])
     await log_data_access(
         department, token, reason, act="exchanges-shown", about=about, secret=secret

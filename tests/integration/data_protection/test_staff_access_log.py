@@ -16,7 +16,7 @@ from support.node_pair import Pair, catch_up, exchange_for_case, run
 from contracts.grants import GrantDecision
 from node.admin.dev import _submit
 from node.gateway.sources.base import SourceUnavailable
-from node.web.handlers import access_logging
+from node.web.handlers import access_logging, exchange_history
 from node.web.handlers.context import DepartmentContext
 from node.web.handlers.problems import Problem
 from node.web.http.routes import proofs
@@ -105,6 +105,14 @@ def test_every_search_and_view_is_logged_once_unless_it_fails(tmp_path: Path) ->
         )
         async with console_session(pair.consumer, "auditor") as visit:
             await check(pair.consumer, iter_consumers_accesses(pair, visit, served, denied))
+
+            # This error reveals that there is no such case.
+            before, behind = list_acts(pair.consumer), Problem("index-not-ready", "it is behind")
+            with patch.object(exchange_history, "find_exchange", side_effect=behind):
+                assert (
+                    "index-not-ready" in (await visit("/console/exchange", search="20270131")).text
+                )
+            assert list_acts(pair.consumer) == [*before, "exchanges-shown"]
         async with console_session(pair.provider, "dpo") as visit:
             await check(pair.provider, iter_providers_accesses(pair, visit))
 
