@@ -10,7 +10,7 @@ from common.i18n import N_
 from common.terms.proposals import describe_retained_evidence, list_action_rows, summarize_action
 from common.terms.rows import Row
 from contracts.consortium import find_inactive_department_refusal, get_active_departments
-from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
+from contracts.governance import Proposal, get_proposal
 from contracts.refusals import Refusal
 from contracts.resident_number import get_resident_number
 from contracts.state import PROPOSALS_LIST
@@ -22,6 +22,7 @@ from node.web.console.confirmation import require_confirmation
 from node.web.console.i18n import Translator
 from node.web.console.page_context import PageContext, PageResponse, WebPage
 from node.web.console.paging import select_page
+from node.web.console.pending_votes import list_open_proposals
 from node.web.console.tables import Cell, Table
 from node.web.handlers.ballots import evaluate_ballot, find_action_refusal, list_ballot_choices
 from node.web.handlers.consortium import cast_ballot, get_consortium, get_title, proposal_view
@@ -139,16 +140,19 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
         resident_number, describe = get_resident_number(view), describe_proposals(ctx, view)
+        entries = list_open_proposals(view, now_ms=now_ms)
         undecided = [
             OpenProposal(
                 describe(entry),
                 list_ballot_choices(department, view, entry, now_ms=now_ms),
                 _find_obstacle(ctx, view, entry, now_ms),
             )
-            for member in overview.departments
-            for entry in get_open_proposals(view, member.department, time_ms=now_ms)
+            for entry in entries
         ]
-        closed = select_page(ctx, "closed", _list_closed(view, now_ms), CLOSED_MAX).map(describe)
+        open_ids = {entry.proposal_id for entry in entries}
+        closed_ids = [x for x in reversed(view.list_items(PROPOSALS_LIST)) if x not in open_ids]
+        closed = select_page(ctx, "closed", closed_ids, CLOSED_MAX)
+        described = closed.map(partial(_load_proposal, view)).map(describe)
         members = _build_members_table(ctx, CellBuilder(ctx, view), overview.departments)
         is_active = department.name in get_active_departments(view)
     undecided.sort(key=lambda entry: -entry.described.proposal.opened_height)
@@ -159,7 +163,7 @@ def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageRe
         overview=overview,
         open_proposals=undecided,
         is_active=is_active,
-        closed_proposals=closed,
+        closed_proposals=described,
         describe_evidence=partial(describe_retained_evidence, ctx.translator),
         describe_outcome=partial(describe_outcome, ctx.translator),
         members=members,
@@ -193,10 +197,11 @@ def _build_members_table(
     return Table("members", _("Members"), columns, rows, shown_max=len(rows))
 
 
-def _list_closed(view: LedgerView, now_ms: int) -> list[Proposal]:
-    """Return the proposals that no longer accept ballots, newest first."""
-    proposals = (get_proposal(view, each) for each in reversed(view.list_items(PROPOSALS_LIST)))
-    return [each for each in proposals if each and not is_open(each, time_ms=now_ms)]
+def _load_proposal(view: LedgerView, proposal_id: bytes) -> Proposal:
+    proposal = get_proposal(view, proposal_id)
+    if proposal is None:
+        raise Problem("not-found", "")
+    return proposal
 
 
 def _find_obstacle(
@@ -238,9 +243,7 @@ def _is_vote_due(ctx: PageContext, proposal_id: bytes, approves: bool, warnings:
     department = ctx.department
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
-        entry = get_proposal(view, proposal_id)
-        if entry is None:
-            raise Problem("not-found", "")
+        entry = _load_proposal(view, proposal_id)
         effect = evaluate_ballot(department, view, entry, approves=approves, now_ms=now_ms)
         if isinstance(effect, Refusal):
             recorded = {each.department: each.approves for each in entry.ballots}
