@@ -36,7 +36,7 @@ disable_created_metrics()  # type: ignore[no-untyped-call] # omit the unused `_c
 
 
 class FailingServices:
-    """The services whose latest response was a server error. Any thread may list them."""
+    """The services whose latest response was a server error. Use it only on the event loop."""
 
     def __init__(self) -> None:
         self._failed_s: dict[str, float] = {}  # at most one entry per source
@@ -51,8 +51,7 @@ class FailingServices:
     def list_datasets(self) -> list[str]:
         """Return the datasets of those that failed within `FAILING_S`, sorted."""
         since_s = time.monotonic() - FAILING_S
-        failures = self._failed_s.copy()
-        return sorted(name for name, failed_s in failures.items() if failed_s > since_s)
+        return sorted(name for name, failed_s in self._failed_s.items() if failed_s > since_s)
 
 
 class Metrics:
