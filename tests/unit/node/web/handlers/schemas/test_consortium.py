@@ -173,7 +173,7 @@ def test_page_renders_proposal_of_every_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = [open_proposal(action) for _, action in CASES]
-    monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
+    monkeypatch.setattr(consortium, "list_open_proposals", lambda *_, **__: found)
     assert render_page(tmp_path).count("as agreed") == len(CASES)
 
 
@@ -207,7 +207,9 @@ def test_voter_sees_every_field_on_page_confirmation_and_command_line(
             monkeypatch.setattr(consortium, "evaluate_ballot", Mock(return_value="stays-open"))
             for _, action in CASES:
                 proposal = open_proposal(action)
-                monkeypatch.setattr(consortium, "get_open_proposals", Mock(return_value=[proposal]))
+                monkeypatch.setattr(
+                    consortium, "list_open_proposals", Mock(return_value=[proposal])
+                )
                 monkeypatch.setattr(consortium, "get_proposal", Mock(return_value=proposal))
                 page = await visit("/console/consortium")
                 form = {"proposal": FIRST.hex(), "approves": "yes"}
