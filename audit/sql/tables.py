@@ -106,7 +106,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("size_bytes_used_at_least", _INT, "lower bound on the bytes that count towards the limit"),
         ("acknowledged", _INT, "acknowledged exchanges"),
         ("voided", _INT, "voided exchanges"),
-        ("denied", _INT, "denied requests"),
+        ("denied", _INT, "denied or failed requests"),
         ("disclosure", _TEXT, "how exchanges are disclosed to data subjects"),
         ("disclosed_from_ms", _INT, "start of disclosure, 0 if immediate"),
         ("applications", _TEXT, "the consumer's applications that may use it, comma-separated"),
