@@ -195,6 +195,7 @@ async def _confirm_decision(ctx: PageContext) -> PageResponse:
     if "confirmed" not in ctx.form or not has_valid_csrf_token(ctx, session):
         return ctx.render(
             "confirm_consent.html",
+            is_stale=False,
             subject_session=session,
             person=person,
             action_url=_get_confirmation_url(session, tokens),
