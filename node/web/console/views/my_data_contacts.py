@@ -7,7 +7,7 @@ The catalogue is not public, so the pages require a sign-in and show nothing els
 import re
 from itertools import islice
 
-from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, Description, get_dataset
+from contracts.catalogue import Dataset, Description, get_dataset
 from node.errors import LocalizedText
 from node.web.console.field_labels import load_description
 from node.web.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
@@ -65,8 +65,7 @@ def _list_datasets(ctx: PageContext) -> list[Dataset]:
 
 
 def _is_about_people(dataset: Dataset) -> bool:
-    has_people = dataset.is_personal or dataset.subject_field is not None
-    return has_people and dataset.offer.name != ACCESS_LOG_DATASET
+    return dataset.is_about_people and not dataset.is_access_log
 
 
 async def _show_contact(ctx: PageContext) -> PageResponse:

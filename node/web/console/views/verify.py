@@ -298,9 +298,7 @@ def _serve_labels(ctx: PageContext) -> PageResponse:
 
 def _is_in_access_logs(ctx: PageContext, view: LedgerView, grant: Grant) -> bool:
     dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-    is_about_people = dataset is not None and (
-        dataset.is_personal or dataset.subject_field is not None
-    )
+    is_about_people = dataset is not None and dataset.is_about_people
     now_ms = ctx.department.node.clock.now_ms()  # not ledger time, which a leader may postdate
     return is_about_people and grant.exchanges > 0 and is_disclosed(grant, now_ms)
 
