@@ -1,7 +1,7 @@
 // Puts a verified record, receipt, grant, consent or evidence bundle into words for the /verify page.
 
 import { formatEnd, formatTime } from "./times.js";
-import { Labels, commas, formatPurpose } from "./verify-log.js";
+import { Labels, commas, formatPurpose } from "./verify-labels.js";
 import { buildTable, element, formatCondition, formatNumber, label, list, message, plainMessage } from "./verify-messages.js";
 import { select, sentences, title } from "./verify-messages.js";
 

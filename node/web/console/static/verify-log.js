@@ -2,25 +2,17 @@
 // `views/my_data.py`. `verifyAccessLog` documents the facts.
 
 import { formatDay, formatMinute } from "./times.js";
-import { element, formatCondition, formatNumber, label, list, message, plainMessage } from "./verify-messages.js";
+import { Labels, commas, datasetName, formatPurpose } from "./verify-labels.js";
+import { element, formatCondition, formatNumber, list, message, plainMessage } from "./verify-messages.js";
 import { select, title } from "./verify-messages.js";
 import { GRANT, unbase64, unpack } from "./verify.js";
 
-const LABELLED_GRANTS_MAX = 50; // as in `views/verify.py`
-const LABELS_TIMEOUT_MS = 10_000;
 const DAY_MS = 86_400_000;
 
-/** Keeps a department's words from closing their quotation, like `nest_quotes` in `common/i18n.py`. */
-const NESTED_QUOTES = { "“": "‘", "„": "‚", "”": "’", '"': "'" };
-
-const datasetName = ({ provider, dataset }) => `${provider}/${dataset}`;
 const unique = (items) => [...new Set(items)];
 const total = (items, count) => items.reduce((sum, each) => sum + count(each), 0);
-export const commas = (parts) => parts.join(plainMessage("comma"));
 const when = (time) => element("time", formatMinute(time));
 const times = (count) => plainMessage(count === 1 ? "once" : "times", { count: formatNumber(count) });
-const quote = (text) => plainMessage("quoted", { text: text.replace(/[“„”"]/g, (mark) => NESTED_QUOTES[mark]) });
-export const formatPurpose = ({ purpose, description }) => label(purpose) + (description && plainMessage("colon") + quote(description));
 
 function groupBy(items, key) {
   const groups = new Map();
@@ -30,41 +22,6 @@ function groupBy(items, key) {
     groups.get(name).push(item);
   }
   return groups;
-}
-
-/** The words for datasets and fields. A file has only their names, which stand in for missing words. */
-export class Labels {
-  titles = new Map();
-  fields = new Map();
-  subjectFields = new Map();
-
-  /** Asks the node. Everybody's log has the same grants, so the request says nothing about the person. */
-  async load(grantIds) {
-    const signal = AbortSignal.timeout(LABELS_TIMEOUT_MS);
-    for (let i = 0; i < grantIds.length; i += LABELLED_GRANTS_MAX) {
-      const query = grantIds.slice(i, i + LABELLED_GRANTS_MAX).join();
-      const response = await fetch(new URL(`../../../verify/labels.json?grants=${query}`, import.meta.url), { signal });
-      for (const each of await response.json()) {
-        this.titles.set(each.dataset, each.title);
-        for (const field of each.fields) this.fields.set(`${each.dataset} ${field.name}`, field);
-        this.subjectFields.set(each.dataset, each.fields.filter((field) => field.is_subject).map((field) => field.name));
-      }
-    }
-  }
-
-  dataset(name) {
-    return this.titles.get(name) ?? name.split("/")[1].replace(/[-_]/g, " ").replace(/^./, (first) => first.toUpperCase());
-  }
-
-  field(entry, name) {
-    const words = name.replaceAll("_", " ");
-    return this.fields.get(`${datasetName(entry)} ${name}`) ?? { position: Number.MAX_SAFE_INTEGER, meaning: words, label: words };
-  }
-
-  /** Returns the meanings of an entry's fields, in the dataset's order. */
-  meanings(entry) {
-    return entry.fields.map((name) => this.field(entry, name)).sort((a, b) => a.position - b.position).map((each) => each.meaning);
-  }
 }
 
 // The list

@@ -41,11 +41,17 @@ LIBRARY_MODULES = (
     "anchor.js",
     "times.js",
 )
-PAGE_MODULES = ("verify-messages.js", "verify-facts.js", "verify-log.js", "verify-page.js")
+PAGE_MODULES = (
+    "verify-messages.js",
+    "verify-labels.js",
+    "verify-facts.js",
+    "verify-log.js",
+    "verify-page.js",
+)
 """The page's scripts, in dependency order."""
 
 LABELLED_GRANTS_MAX = 50
-"""Grants in one request for labels. `verify-log.js` sends more in several requests."""
+"""Grants in one request for labels. `verify-labels.js` sends more in several requests."""
 
 REASONS = {
     "truncated": N_("The file is truncated."),
