@@ -4,7 +4,6 @@ import { verifyAnchored } from "./anchor.js";
 import { ring } from "./ring.js";
 import { formatTime } from "./times.js";
 import { describeProof } from "./verify-facts.js";
-import { describeAccessLog } from "./verify-log.js";
 import { buildTable, element, fill, findTemplate, list, message, select, sentences, title } from "./verify-messages.js";
 import { InvalidProof, Newer, Unconfirmed, decodeText, verify } from "./verify.js";
 
@@ -18,6 +17,12 @@ const [resultArea, drop, input, attach, attachment] = ["result", "drop", "file",
 async function checkAccessLog(...files) {
   const { verifyAccessLog: verifyLog } = typeof verifyAccessLog === "function" ? { verifyAccessLog } : await import("./access-log.js");
   return verifyLog(...files);
+}
+
+/** Describes a verified access log, with a module that no other kind of proof needs to load. */
+async function loadAndDescribeLog(result, text) {
+  const { describeAccessLog: describe } = typeof describeAccessLog === "function" ? { describeAccessLog } : await import("./verify-log.js");
+  return describe(result, text);
 }
 
 /** Verifies an evidence bundle, and any content file. */
@@ -41,7 +46,7 @@ function listCertificateDetails(result) {
 }
 
 async function describeResult(result, text) {
-  const view = result.kind === "access-log" ? await describeAccessLog(result, text) : describeProof(result);
+  const view = result.kind === "access-log" ? await loadAndDescribeLog(result, text) : describeProof(result);
   if (!result.is_confirmed) {
     view.verdicts = { mismatch: view.verdicts.mismatch, unconfirmed: true };
     view.body.unshift(buildTable([["reason", message("unanchored")], ["remedy", message("ask-node")]]));
