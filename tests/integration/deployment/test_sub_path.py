@@ -79,6 +79,7 @@ def send_directly(proxy: Proxy, request: str) -> http.client.HTTPResponse:
 
 def test_links_and_forms_work_under_the_sub_path(proxy: Proxy) -> None:
     crawler = Crawler(lambda url: url.path.removeprefix(ROOT), names=["housing"], tls=TLS)
+    crawler.excluded_paths = [f"{ROOT}/console/catalogue/housing/homes/withdraw"]  # others need it
     urls = (f"{proxy.url}/",)
     crawler.visit(User("steward", urls, {"secret": proxy.node.tokens["steward"]}))
     assert crawler.faults == []

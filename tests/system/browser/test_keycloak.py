@@ -279,6 +279,7 @@ def test_signing_out_of_a_portal_on_another_site_ends_my_data(site: Site) -> Non
         page.get_by_role("link", name="Sign in").wait_for()
         while not page.url.startswith(site.url):
             page.go_back(wait_until="commit")
+            page.wait_for_load_state()  # Chromium cannot go back while it swaps pages
         expect(page.get_by_role("link", name="Sign in")).to_be_visible()
         page.context.add_cookies(copy)
         page.goto("/my-data")

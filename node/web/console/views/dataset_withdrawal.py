@@ -54,6 +54,8 @@ async def _handle_withdrawal(ctx: PageContext) -> PageResponse:
     dataset_id = f"{dataset.publisher}/{dataset.offer.name}"
     if dataset.publisher != ctx.department.name:
         raise Problem("refused", f"{dataset.publisher} publishes it", code="not-the-provider")
+    if dataset.status == "withdrawn" and not ctx.submitted:
+        return ctx.redirect(f"/console/catalogue/{dataset_id}")
     problem = None
     if ctx.submitted:
         try:
