@@ -72,7 +72,7 @@ class Crawler:
     Attributes:
         get_route: Returns the path template that serves a URL.
         names: Words that identify a subject, like an ID, instead of selecting a behaviour.
-        excluded_paths: Links that are not followed.
+        excluded_paths: The paths or routes of links that are not followed.
         sampled_routes: Routes with endless pages. One is opened for each last digit of the path.
         tls: Verifies the site's certificate.
         faults: Server errors and broken links.
@@ -157,9 +157,11 @@ class _Visit:
 
     def _is_new(self, url: httpx2.URL) -> bool:
         """Return whether a link has a trait that no link followed so far had."""
-        if not str(url).startswith(self._user.urls) or url.path in self._crawler.excluded_paths:
+        if not str(url).startswith(self._user.urls):
             return False
         crawler, route = self._crawler, self._crawler.get_route(url)
+        if url.path in crawler.excluded_paths or route in crawler.excluded_paths:
+            return False
         # What a user may do with a record depends on who she is, so each user opens each record.
         own = {route, url.path} if _mask_ids(url.path) != url.path else {route}
         path = crawler.mask_names(url.path)

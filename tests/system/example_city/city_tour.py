@@ -35,7 +35,10 @@ OFFICIALS = (
 )
 """Who visits a console. Whoever creates work for others comes first."""
 
+WITHDRAWAL = "/console/catalogue/{publisher}/{name}/withdraw"
+
 UNREACHABLE = {
+    WITHDRAWAL: "would end the grants that the later officials work on",
     "/console/role": "needs an identity provider for officials",
     "/console/signed-in": "needs an identity provider for officials",
     "/console/sign-in/department": "needs an identity provider for officials",
@@ -51,7 +54,7 @@ UNREACHABLE = {
     "/my-data/history.json": "needs a usage index too",
     "/my-data/access-log/{number}": "needs a usage index, which appears every five minutes",
 }
-"""Routes that the tour need not reach. The tests in `tests/system/browser` cover them."""
+"""Routes that the tour need not reach. The console's and the browser's tests cover them."""
 
 _REQUEST: GrantRequest = {
     "provider": PROVIDER,
@@ -94,7 +97,7 @@ def create_crawler(town: Town) -> Crawler:
     return Crawler(
         get_route,
         names=town.departments.keys(),
-        excluded_paths={unconnected},
+        excluded_paths={unconnected, WITHDRAWAL},
         sampled_routes={path for path in console if path.startswith("/console/ledger/")},
     )
 
