@@ -140,6 +140,8 @@ def tour_consoles(town: Town, crawler: Crawler) -> None:
     for name, role in OFFICIALS:
         member = town[name]
         urls = [f"{member.url}/"]
+        if (name, role) == (PROVIDER, "steward"):  # no page links to it until a renewal waits
+            urls.append(f"{member.url}/console/grants/approve-renewals")
         if (name, role) == (CONSUMER, "steward"):  # after renewing all grants, she can amend none
             urls.append(f"{member.url}/console/requests/{_create_grant(town)}/amend")
         member.client("auditor").get("/v1/datasets", consistent="true")  # a read barrier
