@@ -94,7 +94,7 @@ def test_pages_show_a_rename_and_what_a_retirement_ends(
         await _submit(pair.consumer, "consortium.propose", Propose(retirement, "expelled"), None)
         async with console_session(pair.consumer, "steward") as visit:
             page = html.unescape((await visit("/console/consortium")).text)
-            assert "Rename registry to “Civil Office”" in page
+            assert "Rename Registry to “Civil Office”" in page
             assert "Civil Office holds evidence of accesses that must be retained until" in page
             dataset_url = "/console/catalogue/registry/residents"
             assert dataset_url in (await visit("/console/catalogue")).text
