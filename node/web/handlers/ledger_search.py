@@ -299,7 +299,7 @@ def search_ledger(department: DepartmentContext, token: Token, text: str) -> Sea
 
 
 def parse_id(token: Token, text: str) -> str | None:
-    """Return the only ID in a text such as "Receipt 4B79D90A9E517BA2…", in lower case, or None."""
+    """Return the only ID in a string like "Receipt 4B79D90A9E517BA2…", in lower case, or None."""
     ids = re.findall(rf"(?a)\b[0-9a-f]{{{_get_length_min(token)},64}}\b", text.lower())
     return ids[0] if len(ids) == 1 else None
 

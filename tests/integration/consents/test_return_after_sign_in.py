@@ -58,7 +58,7 @@ class Visitor:
         return await self.finish_sign_in(await self.client.get(f"{HOME}/sign-in"), number)
 
     async def submit(self, page: httpx2.Response, action: str, **fields: str) -> httpx2.Response:
-        """Submit the form whose action contains a text."""
+        """Submit the form whose action contains a substring."""
         url, form = re.findall(f'(?s)action="([^"]*{action}[^"]*)"(.*?)</form>', page.text)[0]
         hidden = re.findall('type="hidden" name="([^"]+)" value="([^"]*)"', form)
         data = {name: unescape(value) for name, value in hidden} | fields

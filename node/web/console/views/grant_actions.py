@@ -261,7 +261,7 @@ def confirm_action(
 
 
 def preview_text(view: View, text: str, *, is_masked: bool = True) -> dict[str, Any]:
-    """Return the template variables `comment`, a text as it will be signed, and its `warning`."""
+    """Return the template variables `comment`, as it will be signed, and its `warning`."""
     masked = mask_numbers(get_patterns(view), text) if is_masked else text
     return {"comment": masked, "warning": MASKED_WARNING if masked != text else None}
 
