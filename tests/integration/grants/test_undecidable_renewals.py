@@ -40,7 +40,8 @@ def test_lapsed_amendment_does_not_pass_for_a_renewal(
         with mail_server() as server:
             notifier = Notifier(configure_email(consumer, server), GrantCache())
             while not (mails := [each for each in server.mails if "Pending" in each["Subject"]]):
-                await notifier.poll()  # it sends nothing while the node is not ready
+                await wait_for_catch_up(consumer, season.pair.provider)
+                await notifier.poll()
         assert remedy in mails[0].get_content()
 
     run(tmp_path, scenario)
