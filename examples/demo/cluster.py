@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -335,16 +336,14 @@ class Cluster:
     def wait_ready(self, department: Department, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until the node is ready. Raises `DemoFailed` with the tail of its log."""
         deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
-            if department.process is not None and department.process.poll() is not None:
-                break
-            try:
-                response = httpx2.get(f"{department.url}/readyz", trust_env=False, verify=False)
-                if response.status_code == 200:
-                    return
-            except httpx2.HTTPError:
-                pass
-            threading.Event().wait(0.05)
+        with httpx2.Client(trust_env=False, verify=False) as client:
+            while time.monotonic() < deadline:
+                if department.process is not None and department.process.poll() is not None:
+                    break
+                with suppress(httpx2.HTTPError):
+                    if client.get(f"{department.url}/readyz").status_code == 200:
+                        return
+                threading.Event().wait(0.1)
         log = (department.folder / "node.log").read_text(encoding="utf-8", errors="replace")
         raise DemoFailed(f"the node of {department.name} is not ready:\n{log[-2000:]}")
 
