@@ -24,6 +24,7 @@ from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.proofs.build import Prover
 from contracts.calendars import DAY_MS
+from contracts.row_filters import RowCondition
 from node.gateway.exchange.consumer.client import DataRequest
 from node.privacy.oidc import issuer_keys
 from node.privacy.usage_index import indexer
@@ -247,6 +248,22 @@ def test_lines_count_by_register_and_name_the_service(
         expect_verdict(page, "warning")
         text = page.locator(".accesses").inner_text()
         assert ["2 registers, each once" in text, "Persons: move" in text] == [True, True]
+
+
+def test_notice_states_the_row_filter_of_its_grant(
+    browser: Browser, visits: dict[str, Responses]
+) -> None:
+    register = PatientRegister()
+    condition = RowCondition("name", "in", ("Ada", "Ben"))
+    grant_id = register.add_grant(modes=("search",), row_filter=(condition,))
+    register.exchange(grant_id, {"ADA": ("name",)}, "search")
+    log, genesis = prove(register), register.branch.genesis
+    trust = {GENESIS: genesis.to_json(), VOTERS: Prover(genesis, register.branch).voters()}
+    with open_phone(browser, visits["en"] | trust) as page:
+        page.goto("/verify")
+        choose(page, log)
+        expect_verdict(page, "good")
+        expect(page.locator("#notices")).to_contain_text("name is one of “Ada”, “Ben”")
 
 
 def prove(register: PatientRegister, *, confirmed: bool = True) -> bytes:

@@ -10,7 +10,7 @@ const NESTED_QUOTES = { "“": "‘", "„": "‚", "”": "’", '"': "'" };
 
 export const datasetName = ({ provider, dataset }) => `${provider}/${dataset}`;
 export const commas = (parts) => parts.join(plainMessage("comma"));
-const quote = (text) => plainMessage("quoted", { text: text.replace(/[“„”"]/g, (mark) => NESTED_QUOTES[mark]) });
+export const quote = (text) => plainMessage("quoted", { text: text.replace(/[“„”"]/g, (mark) => NESTED_QUOTES[mark]) });
 export const formatPurpose = ({ purpose, description }) => label(purpose) + (description && plainMessage("colon") + quote(description));
 
 /** The words for datasets and fields. A file has only their names, which stand in for missing words. */

@@ -2,7 +2,7 @@
 // `views/my_data.py`. `verifyAccessLog` documents the facts.
 
 import { formatDay, formatMinute } from "./times.js";
-import { Labels, commas, datasetName, formatPurpose } from "./verify-labels.js";
+import { Labels, commas, datasetName, formatPurpose, quote } from "./verify-labels.js";
 import { element, formatCondition, formatNumber, list, message, plainMessage } from "./verify-messages.js";
 import { select, title } from "./verify-messages.js";
 import { GRANT, unbase64, unpack } from "./verify.js";
