@@ -1,5 +1,6 @@
 """An in-process client for a node's web console that needs no browser."""
 
+import asyncio
 import csv
 import html
 import io
@@ -28,6 +29,15 @@ def skip_minutes(monkeypatch: pytest.MonkeyPatch, minutes: int) -> None:
     """Advance the clocks of the nodes in this process, by which their sessions age."""
     now_ms = GuardedClock.now_ms
     monkeypatch.setattr(GuardedClock, "now_ms", lambda clock: now_ms(clock) + minutes * 60_000)
+
+
+async def wait_for_statistics(*departments: DepartmentContext) -> None:
+    """Wait until each node has counted the blocks that any has. The Grants page also needs this."""
+    height = max(each.node.events.certified_height for each in departments)
+    for each in departments:
+        assert each.usage_stats is not None
+        while (await asyncio.to_thread(each.usage_stats.last_counted)).height < height:
+            await asyncio.sleep(0.02)
 
 
 def is_confirmation(page: httpx2.Response) -> bool:

@@ -8,9 +8,13 @@ import httpx2
 import pytest
 from lxml import html
 from support import node_pair
-from support.console_client import console_session, download_table, is_confirmation
+from support.console_client import (
+    console_session,
+    download_table,
+    is_confirmation,
+    wait_for_statistics,
+)
 from support.html_forms import read_form
-from support.notifications import wait_for_catch_up
 from support.renewals import Season, run
 
 from contracts.calendars import DAY_MS
@@ -103,7 +107,7 @@ def test_list_has_marks_ends_and_last_use(tmp_path: Path) -> None:
         await node_pair.exchange_for_case(season.pair, "SYN-0001", case="A", by=season.ids["used"])
         await season.amend("used")
         await season.amend("idle", onward=True)
-        await wait_for_catch_up(season.pair.consumer, season.pair.provider)
+        await wait_for_statistics(season.pair.consumer, season.pair.provider)
         yesterday, next_month = (format_date(season.now_ms + days * DAY_MS) for days in (-1, 30))
         async with console_session(season.pair.provider, "steward") as visit:
             url = f"/console/grants?ends_before={next_month}"

@@ -13,7 +13,12 @@ import pytest
 from lxml import html
 from support import services
 from support.bulk_pair import BulkPair
-from support.console_client import ConsoleClient, console_session, download_table
+from support.console_client import (
+    ConsoleClient,
+    console_session,
+    download_table,
+    wait_for_statistics,
+)
 from support.endings import ENDINGS, SOAP_DATASET, SOAP_SERVICE, Application, build_fault
 from support.mirrors import create_mirror
 from support.node_pair import Pair, run
@@ -75,12 +80,7 @@ async def wait_until_counted(pair: Pair) -> None:
     provider, consumer = pair.provider.provider, pair.consumer.consumer
     while provider.in_flight or provider._tasks._tasks or consumer.acknowledger._pending:
         await asyncio.sleep(0.02)
-    nodes = (pair.provider, pair.consumer, *pair.others)
-    height = max(each.node.events.certified_height for each in nodes)
-    for each in nodes:
-        assert each.usage_stats is not None
-        while (await asyncio.to_thread(each.usage_stats.last_counted)).height < height:
-            await asyncio.sleep(0.02)
+    await wait_for_statistics(pair.provider, pair.consumer, *pair.others)
 
 
 def read_text(page: str, path: str) -> list[str]:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from support.console_client import console_session, tick_waiver
+from support.console_client import console_session, tick_waiver, wait_for_statistics
 from support.grant_variants import (
     AMENDABLE_PATHS,
     DESCRIPTION,
@@ -72,6 +72,7 @@ def test_fields_that_no_amendment_changes_are_shown(tmp_path: Path) -> None:
             async with console_session(provider, "steward", path.replace("_", "-")) as visit:
                 for text in await read_everywhere(provider, visit, grant_id):
                     assert expected[path] in text and "Until now" not in text
+        await wait_for_statistics(pair.provider, pair.consumer)
         async with console_session(pair.provider, "steward") as visit:
             for url in ("/console/inbox", "/console/grants"):
                 assert expected["purpose"] in (await visit(url)).text

@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from msgspec.structs import replace
 from support import id_tokens
 from support.api_caller import Caller
-from support.console_client import console_session
+from support.console_client import console_session, wait_for_statistics
 from support.grants import grant_seen_by
 from support.html_forms import read_form
 from support.node_pair import PURPOSE, Pair, catch_up, create_grant, run
@@ -174,6 +174,7 @@ def test_adding_the_file_again_removes_the_field_but_not_its_history(
         return old
 
     async def check_pages(pair: Pair, old: bytes) -> None:
+        await wait_for_statistics(pair.consumer, pair.provider)
         async with console_session(pair.consumer, "steward") as visit:
             inbox = (await visit("/console/inbox")).text
             assert "A dataset that you use has changed" in inbox and "Removed permanently" in inbox
