@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
+from jinja2 import FileSystemBytecodeCache
 
 from node.replication.storage.fsync_monitor import FsyncMonitor
 
@@ -141,6 +142,23 @@ def seed(pytestconfig: pytest.Config) -> int:
 def project() -> Path:
     """Provide the root of this checkout."""
     return PROJECT
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _share_compiled_templates(tmp_path_factory: pytest.TempPathFactory) -> Generator[None]:
+    """Compile the console's templates once per language, instead of again for every node."""
+    with pytest.MonkeyPatch.context() as patch:
+        if module := sys.modules.get("node.web.console.app"):  # too slow to import for every run
+            build, directory = module.Console._build_environment, tmp_path_factory.mktemp("jinja")
+
+            def build_with_cache(console, translator):
+                environment = build(console, translator)
+                pattern = f"{translator.tag}-%s"  # filters on constants run at compile time
+                environment.bytecode_cache = FileSystemBytecodeCache(str(directory), pattern)
+                return environment
+
+            patch.setattr(module.Console, "_build_environment", build_with_cache)
+        yield
 
 
 @pytest.fixture(autouse=True)
