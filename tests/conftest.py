@@ -148,7 +148,8 @@ def project() -> Path:
 def _share_compiled_templates(tmp_path_factory: pytest.TempPathFactory) -> Generator[None]:
     """Compile the console's templates once per language, instead of again for every node."""
     with pytest.MonkeyPatch.context() as patch:
-        if module := sys.modules.get("node.web.console.app"):  # too slow to import for every run
+        # Importing the console takes seconds, so it is patched only if a test has imported it.
+        if module := sys.modules.get("node.web.console.app"):
             build, directory = module.Console._build_environment, tmp_path_factory.mktemp("jinja")
 
             def build_with_cache(console, translator):

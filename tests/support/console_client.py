@@ -32,7 +32,7 @@ def skip_minutes(monkeypatch: pytest.MonkeyPatch, minutes: int) -> None:
 
 
 async def wait_for_statistics(*departments: DepartmentContext) -> None:
-    """Wait until each node has counted the blocks that any has. The Grants page also needs this."""
+    """Wait until these nodes' usage statistics, which the Grants page reads, are up to date."""
     height = max(each.node.events.certified_height for each in departments)
     for each in departments:
         assert each.usage_stats is not None
